@@ -235,6 +235,15 @@ impl StateMachine {
         self.standing.set_membership(&membership);
     }
 
+    /// Records the leadership that the next entry begins.
+    pub(crate) fn begin_leadership(
+        &mut self,
+        noop: EntryId,
+        leadership: crate::raft::LeadershipId,
+    ) {
+        self.standing.begin_leadership(noop, leadership);
+    }
+
     pub(crate) fn change_cluster_state(&mut self, change: crate::settings::StateChange) {
         self.standing.change_cluster_state(change);
     }

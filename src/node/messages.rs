@@ -24,8 +24,9 @@ use crate::db::running::CurrentWork;
 use crate::db::scrub::Slice;
 use crate::db::snapshot::{Snapshot, Unpinned};
 use crate::os::PastUse;
-use crate::raft::{EntryId, HardState, Index, Message, NodeId, Term};
+use crate::raft::{EntryId, HardState, HistoryTag, Index, Message, NodeId, Term};
 use crate::storage::Entry;
+use crate::transport::ReplySlot;
 
 /// An input to the consensus thread.
 pub(super) enum ConsensusEvent {
@@ -46,7 +47,13 @@ pub(super) enum ConsensusEvent {
     /// A Raft message from a peer.
     Message(IncomingMessage),
     /// Another node has sent its whole database.
-    LeaderSnapshot { from: NodeId, term: Term, snapshot: LeaderSnapshot, reply: Sender<Message> },
+    LeaderSnapshot {
+        from: NodeId,
+        term: Term,
+        snapshot: LeaderSnapshot,
+        tag: Option<HistoryTag>,
+        reply: ReplySlot,
+    },
     /// An append request ended without a response.
     AppendEnded { to: NodeId },
     /// A database transfer ended. `sent` is the snapshot's last entry, or `None` on failure.
@@ -99,10 +106,11 @@ pub(super) enum ConsensusEvent {
 pub(super) struct IncomingMessage {
     pub(super) from: NodeId,
     pub(super) message: Message,
+    pub(super) tag: Option<HistoryTag>,
     /// The entries of an append, with their bodies.
     pub(super) entries: Vec<Entry>,
     /// Takes the response, if the sender waits for one.
-    pub(super) reply: Option<Sender<Message>>,
+    pub(super) reply: Option<ReplySlot>,
 }
 
 /// A database received from a leader. Its file is whole and synced, and is removed after use.
@@ -200,8 +208,6 @@ pub(super) enum ScrubTask {
     CorruptRead,
     /// The entry with this index was made from other pages than this node has.
     Differs(Index),
-    /// An entry was void here. That is rare, unless this node has diverged from the others.
-    Skipped,
     /// Try to get rid of known damage.
     Heal,
     /// Check whether the local data matches a majority.

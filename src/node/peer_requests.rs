@@ -19,10 +19,10 @@ use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
 use crate::db::snapshot::Unpinned;
 use crate::os::fs::{self, File};
-use crate::raft::{Configuration, EntryId, Index, Message, NodeId, Term};
+use crate::raft::{Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 use crate::transport::{
-    BodySource, Events, Inbox, Known, ReceivedSnapshot, SnapshotSource, SnapshotStream,
+    BodySource, Events, Inbox, Known, ReceivedSnapshot, ReplySlot, SnapshotSource, SnapshotStream,
 };
 
 /// Connects the transport to the consensus thread.
@@ -34,8 +34,12 @@ pub(super) struct PeerInbox {
 
 impl Events for PeerInbox {
     fn received(&self, from: &NodeId, message: Message) {
+        self.received_tagged(from, message, None);
+    }
+
+    fn received_tagged(&self, from: &NodeId, message: Message, tag: Option<HistoryTag>) {
         let incoming =
-            IncomingMessage { from: from.clone(), message, entries: Vec::new(), reply: None };
+            IncomingMessage { from: from.clone(), message, tag, entries: Vec::new(), reply: None };
         self.events.send(ConsensusEvent::Message(incoming));
     }
 
@@ -100,9 +104,21 @@ impl Inbox for PeerInbox {
     }
 
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
+        self.deliver_tagged(from, message, entries, None, ReplySlot::from_sender(reply));
+    }
+
+    fn deliver_tagged(
+        &self,
+        from: NodeId,
+        message: Message,
+        entries: Vec<Entry>,
+        tag: Option<HistoryTag>,
+        reply: ReplySlot,
+    ) {
         self.events.send(ConsensusEvent::Message(IncomingMessage {
             from,
             message,
+            tag,
             entries,
             reply: Some(reply),
         }));
@@ -140,6 +156,17 @@ impl Inbox for PeerInbox {
         snapshot: ReceivedSnapshot,
         reply: Sender<Message>,
     ) {
+        self.snapshot_received_tagged(from, term, snapshot, None, ReplySlot::from_sender(reply));
+    }
+
+    fn snapshot_received_tagged(
+        &self,
+        from: NodeId,
+        term: Term,
+        snapshot: ReceivedSnapshot,
+        tag: Option<HistoryTag>,
+        reply: ReplySlot,
+    ) {
         match Standing::decode(&snapshot.settings) {
             Some(standing) if standing.applied == snapshot.last => {
                 let copy = LeaderSnapshot { file: snapshot.path, standing };
@@ -147,6 +174,7 @@ impl Inbox for PeerInbox {
                     from,
                     term,
                     snapshot: copy,
+                    tag,
                     reply,
                 });
             }

@@ -53,6 +53,16 @@ impl Proposal {
         Self { command, body, reply: ReplyTo::One(reply), staged: None, allowance }
     }
 
+    /// Replaces the changes of an outdated draft with an entry that changes nothing. Applying that
+    /// entry tells the writer that the database is current, and that the requests can run again.
+    pub(super) fn discard_draft(&mut self) {
+        self.command.work = Work::Read;
+        self.body = self.command.encode(b"[]");
+        if let ReplyTo::Each(batch) = &mut self.reply {
+            batch.is_outdated = true;
+        }
+    }
+
     /// The entry that must be the last one in the log.
     pub(super) fn follows(&self) -> Option<EntryId> {
         self.staged.as_ref()?.follows
@@ -286,6 +296,8 @@ pub(super) struct ExecutedBatch {
     pub(super) under_way: Option<Arc<()>>,
     /// The only term in which its entry may be proposed.
     pub(super) required_term: Option<Term>,
+    /// Its draft did not fit the log, so its entry is empty and the requests must run again.
+    pub(super) is_outdated: bool,
     /// The memory of the outcomes.
     pub(super) _memory: Reservation,
 }

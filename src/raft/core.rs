@@ -9,9 +9,12 @@ use super::configuration::{Configuration, Configurations};
 use super::doubt::PeerLogs;
 use super::durable::{HeldMessage, PendingInstall, UNWRITTEN, UnsavedReady};
 use super::flaw::{RaftBug, planted};
+use super::fork_state::ForkDetector;
+use super::history::{LeadershipId, NO_ID};
 use super::log_terms::LogTerms;
 use super::message::{Content, Message, Payload};
 use super::progress::PeerProgress;
+use super::provenance::Provenance;
 use super::random::SplitMix;
 use super::reads::PendingReads;
 use super::ready::Ready;
@@ -147,10 +150,9 @@ pub struct Core {
     pub(super) disk_ticks: u32,
     /// The elections that this node has started since it last heard from a leader.
     pub(super) failed_campaigns: u32,
-    /// The terms that the next campaign leaves out.
-    pub(super) skipped_terms: Term,
     pub(super) is_removed: bool,
     pub(super) peer_logs: PeerLogs,
+    pub(super) forks: ForkDetector,
     /// The highest `commit_once_durable` handed to the driver.
     pub(super) released: Index,
     pub(super) ready: Ready,
@@ -201,9 +203,9 @@ impl Core {
             has_newer_log: false,
             disk_ticks: 0,
             failed_campaigns: 0,
-            skipped_terms: 0,
             is_removed: false,
             peer_logs: PeerLogs::default(),
+            forks: ForkDetector::default(),
             released: start.commit,
             ready: Ready::default(),
         };
@@ -221,9 +223,22 @@ impl Core {
 
     /// Handles a message from another node.
     pub fn step(&mut self, from: &NodeId, message: Message) {
+        self.step_admitted(from, message, &Provenance::default());
+    }
+
+    /// Handles a message that has passed [`Self::admit`].
+    pub(crate) fn step_admitted(
+        &mut self,
+        from: &NodeId,
+        message: Message,
+        provenance: &Provenance,
+    ) {
         debug_assert!(*from != self.id, "nobody writes to itself");
         if !self.accepts(from, &message) {
             return;
+        }
+        if message.payload.is_from_leader() {
+            self.note_leadership(provenance);
         }
         match message.payload {
             Payload::PreVote { last } => self.handle_pre_vote(from, message.term, last),
@@ -237,12 +252,12 @@ impl Core {
                 self.handle_heartbeat_reply(from, round, matched, last);
             }
             Payload::Append { prev, entries, commit, round } => {
-                self.handle_append(from, prev, entries, commit, round);
+                self.handle_append(from, prev, entries, (commit, round), provenance);
             }
             Payload::Appended { matched, round } => self.handle_appended(from, matched, round),
             Payload::Refused { prev, hint, round } => self.handle_refused(from, prev, hint, round),
             Payload::Snapshot { last, configuration } => {
-                self.handle_snapshot(from, last, configuration);
+                self.handle_snapshot(from, provenance.snapshot_history(last), configuration);
             }
             Payload::TimeoutNow => self.campaign_now(),
         }
@@ -286,7 +301,7 @@ impl Core {
 
     /// Replies to a stale message with the current term and otherwise empty values. The sender may
     /// be leader again by now, with restarted round numbers.
-    fn answer_stale(&mut self, from: &NodeId, payload: &Payload) {
+    pub(super) fn answer_stale(&mut self, from: &NodeId, payload: &Payload) {
         let round = 0;
         let answer = match payload {
             Payload::Vote { .. } => Payload::VoteReply { granted: false },
@@ -448,9 +463,19 @@ impl Core {
         matches!(&self.role, Role::Leader { first, .. } if self.commit >= *first)
     }
 
-    /// Appends an entry to the log.
+    /// Appends an entry that this node creates.
     pub(super) fn push(&mut self, term: Term, content: Content) -> EntryId {
-        let id = self.log.push(term);
+        self.push_from(term, self.forks.leadership.unwrap_or(NO_ID), content)
+    }
+
+    /// Appends an entry to the log.
+    pub(super) fn push_from(
+        &mut self,
+        term: Term,
+        leadership: LeadershipId,
+        content: Content,
+    ) -> EntryId {
+        let id = self.log.push(term, leadership);
         self.ready.entries.push((id, content.kind()));
         if let Content::Configuration(configuration) = content {
             self.configurations.push(id.index, configuration);

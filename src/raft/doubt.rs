@@ -11,8 +11,7 @@
 //! stored: after a restart, the candidate's next pre-vote shows that its term is used up.
 //!
 //! A node whose disk was put back from an image knows of no loss. So no node supports a log that
-//! lacks what a leader has called committed. Without a loss, such a log could not win anyway. A
-//! leader that lacks committed entries of this node is not believed, and is not elected next.
+//! lacks what a leader has called committed. Without a loss, such a log could not win anyway.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +26,6 @@ pub(super) struct PeerLogs {
     commit: Index,
     /// The last committed entry whose term a leader has named too.
     committed: EntryId,
-    /// The term of the last leader that has lacked a committed entry of this node.
-    rejected: Term,
     /// In doubt: the term and the last entry of each node that has asked for a pre-vote.
     logs: BTreeMap<NodeId, (Term, EntryId)>,
     /// In doubt: the last term in which this node has voted.
@@ -51,11 +48,14 @@ impl Core {
         }
     }
 
-    /// Notes that the leader of `term` lacks a committed entry of this node. So does every log that
-    /// ends in that term. The commit index that it has named may belong to other entries.
-    pub(crate) fn reject_leader(&mut self, term: Term) {
-        let known = &mut self.peer_logs;
-        (known.rejected, known.commit, known.committed) = (term, 0, EntryId::default());
+    /// The highest commit index that a leader has named, and the last such entry of a known term.
+    pub(super) fn announced_commit(&self) -> (Index, EntryId) {
+        (self.peer_logs.commit, self.peer_logs.committed)
+    }
+
+    /// Called when a leader turns out to have another history, so its commit index means nothing.
+    pub(super) fn forget_announced_commit(&mut self) {
+        (self.peer_logs.commit, self.peer_logs.committed) = (0, EntryId::default());
     }
 
     /// Notes the commit index of an append that matches. The leader then counts on no lost entry,
@@ -81,10 +81,7 @@ impl Core {
     /// Whether nothing that this node may have lost speaks against a leader of `term` whose log
     /// ends at `last`.
     pub(super) fn may_support(&self, term: Term, last: EntryId) -> bool {
-        // Two leaders may have used the same term. This node's own log must still get votes.
-        let is_rejected = last.term == self.peer_logs.rejected && last.term > self.log.last().term;
-        let has_committed =
-            !is_rejected && last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;
+        let has_committed = last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;
         let is_newest =
             || self.newest_of_voters().is_some_and(|(used, newest)| term > used && last >= newest);
         (has_committed || planted(RaftBug::VotesForOlderLogs))
@@ -137,7 +134,7 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Configuration, Message, Payload, Role, Start};
+    use super::super::{Configuration, Message, Payload, Provenance, Role, Start};
     use super::*;
 
     /// One of three voters. Its entries have these terms, and are committed.
@@ -156,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_leader_gets_no_vote_and_keeps_no_other_log_from_one() {
+    fn the_commit_index_of_a_rejected_leader_keeps_no_log_from_a_vote() {
         let mut core = voter(&[1, 1, 5]);
         let payload = Payload::Heartbeat { commit: 8, round: 0 };
         core.step(&"c".to_owned(), Message { term: 9, payload });
@@ -164,14 +161,14 @@ mod tests {
         let logs = [(5, 3), (9, 9), (10, 9)].map(|(term, index)| EntryId { term, index });
         let verdicts = |core: &Core| logs.map(|last| core.may_support(11, last));
         assert_eq!((verdicts(&core), core.may_campaign()), ([false, true, true], false));
-        core.reject_leader(9);
-        assert_eq!((verdicts(&core), core.may_campaign()), ([true, false, true], true));
+        core.reject_leader(&"c".to_owned(), 9, &Provenance::default());
+        assert_eq!((verdicts(&core), core.may_campaign()), ([true, true, true], true));
     }
 
     #[test]
     fn a_rejected_leader_of_the_same_term_does_not_stop_a_campaign() {
         let mut core = voter(&[1, 1, 5]);
-        core.reject_leader(5);
+        core.reject_leader(&"c".to_owned(), 5, &Provenance::default());
         assert!(core.may_campaign());
     }
 

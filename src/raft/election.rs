@@ -63,12 +63,6 @@ impl Core {
         self.is_low_priority = is_low_priority;
     }
 
-    /// Makes the next campaign leave out `count` terms, unless a leader is heard first. Raft only
-    /// needs terms to rise.
-    pub(crate) fn skip_terms(&mut self, count: Term) {
-        self.skipped_terms = count;
-    }
-
     /// Sets how long a sync takes on this node's disk. Elections allow time for saving votes.
     pub fn set_disk_ticks(&mut self, ticks: u32) {
         self.disk_ticks = ticks;
@@ -106,7 +100,8 @@ impl Core {
 
     /// The most up-to-date voter of those that have answered recently, or else of all.
     fn best_successor(&self) -> Option<&NodeId> {
-        let voters = self.peers.iter().filter(|(id, _)| self.configuration().is_voter(id));
+        let may_lead = |id: &NodeId| self.configuration().is_voter(id) && !self.is_outdated(id);
+        let voters = self.peers.iter().filter(|(id, _)| may_lead(id));
         let active = voters.clone().filter(|(_, peer)| peer.silent_ticks < self.election_ticks / 2);
         let (best, _) = active
             .max_by_key(|(_, peer)| peer.matched)
@@ -129,7 +124,6 @@ impl Core {
             if std::mem::take(&mut self.failed_campaigns) > 1 {
                 self.randomize_timeout();
             }
-            self.skipped_terms = 0;
             self.follow(Some(from.clone()));
         }
         self.elapsed_ticks = 0;
@@ -246,7 +240,7 @@ impl Core {
     /// Starts an election. Vote requests go out only after this node's own vote is saved.
     fn campaign(&mut self, is_transfer: bool) {
         debug_assert!(!self.is_in_doubt(), "a node that may have lost entries does not campaign");
-        let term = self.hard_state.term + 1 + std::mem::take(&mut self.skipped_terms);
+        let term = self.hard_state.term + 1;
         self.enter_term(HardState { term, vote: Some(self.id.clone()) });
         self.role = Role::Candidate { granted: BTreeSet::new(), is_transfer };
         self.failed_campaigns = self.failed_campaigns.saturating_add(1);
@@ -289,7 +283,9 @@ impl Core {
         if is_granted {
             granted.insert(from.clone());
         }
+        // After a disk image, votes for this term can arrive before this node has saved its own.
         if let Role::Candidate { granted, .. } = &self.role
+            && granted.contains(&self.id)
             && self.configuration().is_majority(|id| granted.contains(id))
         {
             self.become_leader();
@@ -307,6 +303,7 @@ impl Core {
         let last = self.log.last().index;
         let first = if planted(RaftBug::NoNoop) { 0 } else { last + 1 };
         self.role = Role::Leader { first };
+        self.forks.leadership = Some(std::mem::take(&mut self.forks.next_leadership));
         self.failed_campaigns = 0;
         self.agreed = 0;
         self.heartbeat_elapsed = self.heartbeat_ticks;
@@ -333,17 +330,22 @@ impl Core {
             return;
         }
         self.resend_overdue();
-        if let Role::Leader { first } = self.role
-            && self.log.last().index < first
-        {
-            // A sole voter lost its no-op because the disk was full.
-            self.push(self.hard_state.term, Content::Noop);
-        }
+        self.repeat_lost_noop();
         self.tick_transfer();
         self.widen_round();
         self.heartbeat_elapsed += 1;
         if self.ticks_to_heartbeat() == 0 {
             self.start_round();
+        }
+    }
+
+    /// A sole voter keeps leading if its no-op did not fit on the disk. The term must still begin
+    /// with a no-op, because that records the leadership id.
+    pub(super) fn repeat_lost_noop(&mut self) {
+        if let Role::Leader { first } = self.role
+            && self.log.last().index < first
+        {
+            self.push(self.hard_state.term, Content::Noop);
         }
     }
 
@@ -375,7 +377,7 @@ impl Core {
             self.enter_term(HardState { term, vote });
         }
         if leader.is_some() {
-            (self.failed_campaigns, self.skipped_terms) = (0, 0);
+            self.failed_campaigns = 0;
         }
         self.elapsed_ticks = 0;
         self.randomize_timeout();
@@ -394,6 +396,7 @@ impl Core {
         // Held messages of an older term are obsolete.
         self.held_messages.clear();
         self.agreed = 0;
+        self.forks.leadership = None;
         self.save_hard_state();
     }
 

@@ -71,6 +71,10 @@ pub(super) enum RaftBug {
     VotesInDoubt,
     /// A node that has lost entries votes again as soon as it has a leader.
     DoubtEndsEarly,
+    /// Leadership ids are ignored, so a term that was used twice goes unnoticed.
+    MatchesByTerm,
+    /// Votes and acknowledgements count even if their sender has committed other entries.
+    CountsForkedMembers,
     /// The driver: an entry is applied twice after a restart.
     AppliesTwice,
     /// The driver: a node that has lost its disk comes back under its old name.

@@ -1,11 +1,12 @@
 //! Fuzz target: arbitrary messages from arbitrary senders, in any order.
 //!
 //! Each step of the input is a message, a tick or a driver call. Like the driver, the target drops
-//! messages that [`Core::is_impossible`] rejects. The core must never panic or lose a committed
-//! entry.
+//! messages that [`Core::admit`] or [`Core::is_impossible`] rejects. The core must never panic or
+//! lose a committed entry.
 
 use super::{
-    Configuration, Content, Core, EntryId, HardState, Head, Message, NodeId, Payload, Start,
+    Configuration, Content, Core, EntryId, HardState, Head, HistoryTag, Message, NodeId, Payload,
+    Provenance, Start,
 };
 
 /// The node itself, two more voters, a learner, and an unknown node.
@@ -63,6 +64,18 @@ impl RaftInput<'_> {
             Head { term: self.number(), content }
         };
         (0..count).map(entry).collect()
+    }
+
+    /// Leadership ids are 0 to 2, so that they often match.
+    fn provenance(&mut self) -> Provenance {
+        if !self.bool() {
+            return Provenance::default();
+        }
+        let mut point = || format!("{}:{}:{}", self.number(), self.byte() % 3, self.number());
+        let (committed, lacks) = (point(), point());
+        let tag = format!("c={committed} x={lacks} l={} p={}", self.byte() % 3, self.byte() % 3);
+        let noops = [(self.number(), u64::from(self.byte() % 3))].into();
+        Provenance { tag: HistoryTag::parse(&tag), noops, snapshot: None }
     }
 
     fn payload(&mut self) -> Payload {
@@ -126,8 +139,10 @@ pub(crate) fn messages(data: &[u8]) {
             _ => {
                 let from = input.other();
                 let message = Message { term: input.number(), payload: input.payload() };
-                if !core.is_impossible(&from, &message) {
-                    core.step(&from, message);
+                let provenance = input.provenance();
+                if core.admit(&from, &message, &provenance) && !core.is_impossible(&from, &message)
+                {
+                    core.step_admitted(&from, message, &provenance);
                 }
             }
         }

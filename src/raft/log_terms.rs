@@ -1,81 +1,69 @@
-//! The term at each log index, without the entry bodies.
-//!
-//! Terms never decrease along the log, so they are stored as runs: one pair of numbers per term.
+//! The bounds of the log and the term at each index, without the entry bodies.
 
+use super::history::{History, LeadershipId, NO_ID, Point};
 use super::types::{EntryId, Index, Term};
 
-/// The log's bounds and the term of each entry. Invariants:
-///
-/// * `start.index <= last`
-/// * The runs ascend in index and term. The first begins at `start.index + 1`.
+/// A history, and the point up to which its entries are compacted. The history covers `start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogTerms {
     /// The last compacted entry; index 0 if there is none.
     start: EntryId,
-    /// First index of each run, and the run's term.
-    runs: Vec<(Index, Term)>,
-    last: Index,
+    history: History,
 }
 
 impl LogTerms {
     /// A log that begins after `start` and holds one entry for each of `terms`.
     pub(super) fn new(start: EntryId, terms: impl IntoIterator<Item = Term>) -> Self {
-        let mut log = Self { start, runs: Vec::new(), last: start.index };
+        let mut log = Self::after(History::starting_at(start));
         for term in terms {
-            log.push(term);
+            log.push(term, NO_ID);
         }
         log
     }
 
-    /// Appends an entry and returns its ID.
-    pub(super) fn push(&mut self, term: Term) -> EntryId {
-        debug_assert!(term >= self.last().term, "terms never go down along the log");
-        self.last += 1;
-        if self.last().term != term || self.runs.is_empty() {
-            self.runs.push((self.last, term));
-        }
-        EntryId { term, index: self.last }
+    /// An empty log that begins after the last entry of `history`.
+    pub(super) fn after(history: History) -> Self {
+        Self { start: history.last(), history }
+    }
+
+    pub(super) fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub(super) fn set_history(&mut self, history: History) {
+        self.history = history;
+    }
+
+    /// Appends an entry and returns its ID. `leadership` is used only for the first of a term.
+    pub(super) fn push(&mut self, term: Term, leadership: LeadershipId) -> EntryId {
+        self.history.push(term, leadership)
     }
 
     /// Drops the entries after `index`, which must not be before the start.
     pub(super) fn truncate_after(&mut self, index: Index) {
         assert!(index >= self.start.index, "what was compacted cannot be truncated");
-        self.runs.retain(|(first, _)| *first <= index);
-        self.last = self.last.min(index);
+        self.history.truncate_after(index);
     }
 
     /// Drops everything up to and including `start` (a checkpoint covers it).
     pub(super) fn compact_to(&mut self, start: EntryId) {
         debug_assert!(start.index >= self.start.index, "compaction only moves forward");
-        if start.index >= self.last {
-            *self = Self::new(start, []);
-            return;
-        }
-        let kept = self.runs.iter().rposition(|(first, _)| *first <= start.index + 1);
-        self.runs.drain(..kept.unwrap_or(0));
-        if let Some(run) = self.runs.first_mut() {
-            run.0 = start.index + 1;
+        if !self.holds(start) {
+            self.history = History::starting_at(start);
         }
         self.start = start;
+        self.history.trim(start.index);
     }
 
     /// The last entry, or the start when there is none.
     pub(super) fn last(&self) -> EntryId {
-        match self.runs.last() {
-            Some((_, term)) => EntryId { term: *term, index: self.last },
-            None => self.start,
-        }
+        self.history.last()
     }
 
     /// The term at `index`; `None` outside of the log (the start's own term is known).
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
-        if index == self.start.index {
-            return Some(self.start.term);
-        }
-        if index < self.start.index || index > self.last {
-            return None;
-        }
-        self.runs.iter().rev().find(|(first, _)| *first <= index).map(|(_, term)| *term)
+        let point = self.history.point_at(index)?;
+        (index >= self.start.index).then_some(point.entry.term)
     }
 
     /// The last compacted entry.
@@ -86,21 +74,18 @@ impl LogTerms {
     /// The last entry at or before `index` whose term is at most `term`, or else the start. No
     /// later entry can match a log that ends at that index and term.
     pub(super) fn last_common(&self, index: Index, term: Term) -> EntryId {
-        let index = index.min(self.last);
-        let run = self
-            .runs
-            .iter()
-            .enumerate()
-            .rev()
-            .find(|(_, (first, own))| *first <= index && *own <= term);
-        let Some((place, (_, term))) = run else { return self.start };
-        let end = self.runs.get(place + 1).map_or(self.last, |(next, _)| next - 1);
-        EntryId { term: *term, index: end.min(index) }
+        let found = self.history.last_up_to(index, term);
+        found.filter(|entry| entry.index > self.start.index).unwrap_or(self.start)
     }
 
     /// Whether the log has an entry with this index and term, or starts at it.
     pub(super) fn holds(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
+    }
+
+    /// Like [`Self::holds`], but the entry must also belong to the same leadership.
+    pub(super) fn holds_point(&self, point: Point) -> bool {
+        self.holds(point.entry) && !self.history.lacks(point)
     }
 }
 
@@ -109,7 +94,7 @@ mod tests {
     use super::*;
 
     fn terms(log: &LogTerms) -> Vec<Option<Term>> {
-        (0..=log.last + 1).map(|index| log.term_at(index)).collect()
+        (0..=log.last().index + 1).map(|index| log.term_at(index)).collect()
     }
 
     #[test]
@@ -140,10 +125,10 @@ mod tests {
         log.truncate_after(4);
         log.compact_to(EntryId { term: 1, index: 2 });
         assert_eq!(terms(&log), [None, None, Some(1), Some(2), Some(4), None]);
-        assert_eq!(log.push(4), EntryId { term: 4, index: 5 });
+        assert_eq!(log.push(4, NO_ID), EntryId { term: 4, index: 5 });
         log.compact_to(EntryId { term: 4, index: 9 });
         assert_eq!(log.last(), EntryId { term: 4, index: 9 });
-        assert_eq!(log.push(5), EntryId { term: 5, index: 10 });
+        assert_eq!(log.push(5, NO_ID), EntryId { term: 5, index: 10 });
         assert_eq!(log.term_at(10), Some(5));
     }
 }

@@ -16,6 +16,9 @@
 //! | `membership` | single-server changes, leadership transfer (thesis 4 and 3.10) |
 //! | `reads` | linearizable reads without a log entry (thesis 6.4) |
 //! | `doubt` | votes of a node that has lost entries |
+//! | `history`, `provenance` | leadership ids in the log; in messages |
+//! | `forks`, `fork_state` | members whose histories differ after a disk image |
+//! | `stalemate` | predicts whether the remaining voters can elect a leader |
 //! | `validation` | detection of messages that no correct member can send |
 //! | `invariants` | assertions for debug builds |
 //! | `flaw` | bugs that tests inject |
@@ -47,6 +50,7 @@
 //!   5.4.2). A new leader therefore begins with a no-op (thesis, 6.4).
 //! * A node treats an entry as committed only if it holds the entry durably.
 //! * A log is truncated only at a conflicting entry, and never at a committed one.
+//! * Members that count towards a vote or a commit have the same history, even after an image.
 //! * A read index is returned only after an entry of the leader's term is committed and a majority
 //!   has answered a later heartbeat round.
 //! * A configuration is in force as soon as it is appended. Truncation undoes it (thesis, 4.1).
@@ -72,17 +76,22 @@ mod doubt;
 mod durable;
 mod election;
 mod flaw;
+mod fork_state;
+mod forks;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod history;
 mod invariants;
 mod log_terms;
 mod membership;
 mod message;
 mod progress;
+mod provenance;
 mod random;
 mod reads;
 mod ready;
 mod replication;
+mod stalemate;
 mod types;
 mod validation;
 
@@ -92,6 +101,9 @@ mod simulation;
 
 pub use configuration::Configuration;
 pub use core::{Core, Refusal, Role, Start};
+pub(crate) use history::{History, LeadershipId, NO_ID, Point, leadership_in, noop_body};
 pub use message::{Content, Head, Message, Payload};
+pub(crate) use provenance::{HistoryTag, Provenance};
 pub use ready::{Append, Install, Ready};
+pub(crate) use stalemate::{Elector, LogSummary};
 pub use types::{EntryId, EntryKind, HardState, Index, NodeId, Term};

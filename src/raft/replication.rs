@@ -4,9 +4,11 @@ use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
 use super::durable::PendingInstall;
 use super::flaw::{RaftBug, planted};
+use super::history::{History, NO_ID, Point};
 use super::log_terms::LogTerms;
 use super::message::{Content, Head, Payload};
 use super::progress::{InflightAppend, ReplicationMode};
+use super::provenance::Provenance;
 use super::ready::{Append, Install};
 use super::types::{EntryId, Index, NodeId};
 
@@ -17,6 +19,7 @@ impl Core {
     /// [`Refusal::NotLeader`] or [`Refusal::Transferring`]. The log is then unchanged.
     pub fn propose(&mut self) -> Result<EntryId, Refusal> {
         self.check_leads()?;
+        self.repeat_lost_noop();
         Ok(self.push(self.hard_state.term, Content::Command))
     }
 
@@ -63,7 +66,7 @@ impl Core {
                 continue;
             }
             let is_due = progress.mode == ReplicationMode::Probe || progress.next <= last;
-            if !is_due {
+            if !is_due || self.forks.excludes(id, self.log.history()) {
                 continue;
             }
             debug_assert!(progress.matched < progress.next, "an append begins after what matches");
@@ -104,25 +107,30 @@ impl Core {
         from: &NodeId,
         prev: EntryId,
         entries: Vec<Head>,
-        commit: Index,
-        round: u64,
+        (commit, round): (Index, u64),
+        provenance: &Provenance,
     ) {
         let end = prev.index + entries.len() as u64;
         let start = self.log.start().index;
         self.note_commit(commit, prev);
-        if prev.index > start && !self.log.holds(prev) {
-            let hint = self.log.last_common(prev.index - 1, prev.term);
+        if prev.index > start && !self.log.holds_point(provenance.prev_point(prev)) {
+            // If another leadership has used the same term here, none of its entries can match.
+            let term = prev.term.saturating_sub(self.log.holds(prev).into());
+            let hint = self.log.last_common(prev.index - 1, term);
             self.send(from, Payload::Refused { prev: prev.index, hint, round });
             return;
         }
         if planted(RaftBug::TruncatesAlways) && prev.index.max(start) >= self.commit {
             self.drop_after(prev.index.max(start).min(self.log.last().index));
         }
-        for (index, head) in (prev.index + 1..).zip(entries) {
-            // Compacted entries were committed, so they are the same on every node.
-            if index > start {
-                self.accept_entry(EntryId { term: head.term, index }, head.content);
+        for (point, head) in provenance.points(prev, &entries).into_iter().zip(entries) {
+            // Compacted entries were committed, and `admit` has compared them with the history.
+            if point.entry.index > start {
+                self.accept_entry(point, head.content);
             }
+        }
+        if end >= self.committed_point().entry.index {
+            self.end_fork();
         }
         self.note_matching_append(commit);
         let matched = end.max(start);
@@ -134,14 +142,15 @@ impl Core {
 
     /// Adds an entry from the leader. Only a conflict truncates the log, because a delayed append
     /// may end before entries that have been acknowledged since.
-    fn accept_entry(&mut self, id: EntryId, content: Content) {
-        if self.log.holds(id) {
+    fn accept_entry(&mut self, point: Point, content: Content) {
+        if self.log.holds_point(point) {
             return;
         }
+        let id = point.entry;
         if id.index <= self.log.last().index {
             self.drop_after(id.index - 1);
         }
-        self.push(id.term, content);
+        self.push_from(id.term, point.leadership.unwrap_or(NO_ID), content);
     }
 
     /// Advances to the leader's commit index, as far as the local log matches and is durable.
@@ -231,29 +240,31 @@ impl Core {
     pub(super) fn handle_snapshot(
         &mut self,
         from: &NodeId,
-        last: EntryId,
+        history: History,
         configuration: Configuration,
     ) {
-        let round = 0;
+        let (round, last) = (0, history.last());
         let known = self.commit.max(self.log.start().index);
-        if self.log.holds(last) || last.index <= known {
+        let is_held = history.point_at(last.index).is_some_and(|end| self.log.holds_point(end));
+        if is_held || last.index <= known {
             // The snapshot is not needed. The log already reaches it (thesis, 5.1), or a later
             // snapshot is being saved.
             self.agreed = self.agreed.max(last.index);
             self.leader_commit = self.leader_commit.max(last.index);
             self.follow_commit();
         } else {
-            self.install(last, configuration);
+            self.install(history, configuration);
         }
         self.send_once_saved(from, Payload::Appended { matched: last.index, round }, last.index);
     }
 
     /// Replaces the whole log and the configuration with the leader's snapshot.
-    fn install(&mut self, last: EntryId, configuration: Configuration) {
+    fn install(&mut self, history: History, configuration: Configuration) {
+        let last = history.last();
         debug_assert!(!self.is_leader(), "a leader never replaces its log");
         debug_assert!(last.index > self.commit, "a snapshot takes no committed entry away");
         let configurations = Configurations::new(last.index, configuration.clone());
-        let log = std::mem::replace(&mut self.log, LogTerms::new(last, []));
+        let log = std::mem::replace(&mut self.log, LogTerms::after(history));
         let configurations = std::mem::replace(&mut self.configurations, configurations);
         if planted(RaftBug::StateWithoutConfiguration) {
             self.configurations = configurations.clone();
@@ -297,6 +308,9 @@ impl Core {
             return;
         }
         self.commit = commit;
+        if self.is_established() {
+            self.end_fork();
+        }
         self.register_early_reads();
         self.confirm_reads();
         self.leave_if_removed();

@@ -47,7 +47,8 @@ pub struct EntryId {
 /// The type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A leader's empty first entry, through which it learns the commit index (thesis, 6.4).
+    /// A leader's first entry, through which it learns the commit index (thesis, 6.4). Its body
+    /// holds the random id of the leadership.
     Noop,
     /// A command for the state machine.
     Command,

@@ -4,7 +4,7 @@
 //! leader as a protocol bug, and panics. An impostor or a manually restored data directory can also
 //! cause such a message, so the driver checks here first.
 
-use super::core::{Core, Role};
+use super::core::Core;
 use super::message::{Head, Message, Payload};
 use super::types::{EntryId, Index, NodeId, Term};
 
@@ -51,44 +51,6 @@ impl Core {
         is_second_leader || is_inconsistent
     }
 
-    /// Whether `message` shows that the log of a current leader lacks a committed entry. `known` is
-    /// one that the driver remembers from before the start.
-    pub(crate) fn lacks_committed(&self, message: &Message, known: EntryId) -> bool {
-        let (first, entries) = match &message.payload {
-            Payload::Append { prev, entries, .. } => (*prev, &entries[..]),
-            Payload::Snapshot { last, .. } => (*last, &[][..]),
-            _ => return false,
-        };
-        let start = self.log.start();
-        let index = self.commit.max(start.index);
-        let committed = known.max(EntryId { term: self.log.term_at(index).unwrap_or(0), index });
-        let has_shown_it = message.term == self.term() && self.agreed >= committed.index;
-        if message.term < self.term() || has_shown_it || !is_in_order(first, entries, message.term)
-        {
-            return false;
-        }
-        let terms = std::iter::once(first.term).chain(entries.iter().map(|head| head.term));
-        (first.index..).zip(terms).any(|(index, term)| match self.log.term_at(index) {
-            _ if index > committed.index => term < committed.term,
-            Some(own) => term != own,
-            // The entry is compacted, and the terms of a log never decrease.
-            None => index < start.index && term > start.term,
-        })
-    }
-
-    /// Whether this node is the only voter of the latest configuration.
-    pub(crate) fn is_only_voter(&self) -> bool {
-        self.configuration().is_only_voter(&self.id)
-    }
-
-    /// Whether this node has made entries as the only voter that `leader` cannot have, because it
-    /// never added that node. The leader's own entries may have the same terms and indexes.
-    pub(crate) fn has_led_without(&self, leader: &NodeId) -> bool {
-        matches!(self.role, Role::Leader { first } if self.log.last().index > first)
-            && self.is_only_voter()
-            && !self.configuration().contains(leader)
-    }
-
     /// Whether `prev` or one of `entries` conflicts with a committed entry.
     fn contradicts(&self, prev: EntryId, entries: &[Head]) -> bool {
         let committed = self.commit.max(self.log.start().index);
@@ -100,7 +62,7 @@ impl Core {
 }
 
 /// Whether a log can have these entries in a row, sent by the leader of `term`.
-fn is_in_order(prev: EntryId, entries: &[Head], term: Term) -> bool {
+pub(super) fn is_in_order(prev: EntryId, entries: &[Head], term: Term) -> bool {
     let terms = entries.iter().map(|head| head.term);
     prev.index <= INDEX_MAX && std::iter::once(prev.term).chain(terms).chain([term]).is_sorted()
 }
@@ -173,43 +135,6 @@ mod tests {
             ("b", 4, heartbeat(), true),
         ];
         check(&mut Core::new(member()), said);
-    }
-
-    #[test]
-    fn a_leader_that_lacks_a_committed_entry_is_noticed() {
-        let core = Core::new(member());
-        for (payload, known, lacks) in [
-            (append(id(3, 1), &[4]), id(0, 0), false),
-            (append(id(3, 1), &[4]), id(4, 2), true),
-            (append(id(4, 2), &[4]), id(4, 2), false),
-            (append(id(2, 1), &[4]), id(0, 0), true),
-            (append(id(1, 4), &[]), id(0, 0), true),
-            (append(id(9, 1), &[]), id(4, 2), true),
-            (snapshot(id(4, 4)), id(5, 2), true),
-            (snapshot(id(9, 4)), id(5, 2), false),
-        ] {
-            let message = Message { term: 4, payload };
-            assert_eq!(core.lacks_committed(&message, known), lacks, "{message:?}, {known:?}");
-        }
-    }
-
-    #[test]
-    fn a_sole_voter_skips_terms_and_knows_that_a_stranger_lacks_its_entries() {
-        let members = Configuration::new(["a".to_owned()], ["b".to_owned()]);
-        let mut core = Core::new(Start { configurations: vec![(1, members)], ..member() });
-        core.skip_terms(40);
-        for term in [44, 45] {
-            core.step_down();
-            core.tick();
-            while let Some(ready) = core.take_ready() {
-                core.saved(ready.number);
-            }
-            assert_eq!((core.is_established(), core.term()), (true, term));
-        }
-        let verdicts = |core: &Core| ["b", "c"].map(|id| core.has_led_without(&id.to_owned()));
-        assert_eq!(verdicts(&core), [false, false], "all no-ops are alike");
-        core.propose().unwrap();
-        assert_eq!(verdicts(&core), [false, true]);
     }
 
     #[test]

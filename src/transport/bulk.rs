@@ -93,8 +93,8 @@ impl BulkSender {
             return;
         }
         peer.append_ended();
-        if let Ok(PeerReply::Message(answer)) = reply {
-            shared.events.received(&peer.id, answer);
+        if let Ok(PeerReply::Message(answer, tag)) = reply {
+            shared.events.received_tagged(&peer.id, answer, tag);
         }
         shared.events.append_ended(&peer.id);
     }
@@ -159,7 +159,7 @@ impl BulkSender {
             self.connection.peer.count(|counters| counters.appends += 1);
             stats::add(Stat::TransportAppendsSent, 1);
             let began = Instant::now();
-            let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents);
+            let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents, order.tag);
             self.request_size.note(&reply, contents.entry_bytes(), began);
             match reply? {
                 PeerReply::BodyNeeded(sha256) if handed.as_ref() != Some(&sha256) => {
@@ -302,8 +302,8 @@ impl BulkSender {
             return;
         }
         shared.events.snapshot_ended(&peer.id, sent.as_ref().map(|(last, _)| *last));
-        if let Some((_, PeerReply::Message(answer))) = sent {
-            shared.events.received(&peer.id, answer);
+        if let Some((_, PeerReply::Message(answer, tag))) = sent {
+            shared.events.received_tagged(&peer.id, answer, tag);
         }
     }
 

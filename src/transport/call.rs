@@ -115,6 +115,7 @@ impl<'a> CallConnection<'a> {
         let options = PostOptions {
             secret: way.secret,
             recovery: None,
+            tag: None,
             authorization: way.user,
             offers_rest: false,
             silence_max: timeout,

@@ -19,11 +19,11 @@ use super::call::MARK;
 use super::limits::{
     CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
 };
-use super::own::{RECOVERY_HEADER, SECRET_HEADER, Secret};
+use super::own::{HISTORY_HEADER, RECOVERY_HEADER, SECRET_HEADER, Secret};
 use super::quiescence::REST_HEADER;
 use crate::http;
 use crate::outbound::{self, CoalescingSocket};
-use crate::raft::Term;
+use crate::raft::{HistoryTag, Term};
 use crate::tls::{self, Caller, Layer};
 
 /// An HTTP response.
@@ -35,6 +35,7 @@ pub(super) struct PeerResponse {
     pub(super) is_marked: bool,
     /// Whether the response has `REST_HEADER`.
     pub(super) agrees_to_rest: bool,
+    pub(super) tag: Option<HistoryTag>,
 }
 
 /// Why a request got no response.
@@ -68,6 +69,7 @@ pub(super) struct PostOptions<'a> {
     pub(super) secret: Option<&'a Secret>,
     /// The value of `RECOVERY_HEADER`.
     pub(super) recovery: Option<Term>,
+    pub(super) tag: Option<HistoryTag>,
     /// The value of the `Authorization` header, which is never logged.
     pub(super) authorization: Option<&'a str>,
     /// Whether to send `REST_HEADER`.
@@ -131,6 +133,9 @@ impl PeerHttpClient {
         if let Some(since) = options.recovery {
             request = request.header(RECOVERY_HEADER, since.to_string());
         }
+        if let Some(tag) = options.tag {
+            request = request.header(HISTORY_HEADER, tag.to_string());
+        }
         if let Some(authorization) = options.authorization {
             request = request.header("authorization", authorization);
         }
@@ -144,6 +149,8 @@ impl PeerHttpClient {
         let status = response.status().as_u16();
         let is_marked = response.headers().contains_key(MARK);
         let agrees_to_rest = response.headers().contains_key(REST_HEADER);
+        let tag = response.headers().get(HISTORY_HEADER);
+        let tag = tag.and_then(|value| HistoryTag::parse(value.to_str().ok()?));
         let body = response.body_mut().with_config().limit(options.answer_max).read_to_vec();
         let body = body.map_err(|error| failure(&error))?;
         if !is_marked && http::is_refusal_of_clear(status, &body) {
@@ -151,7 +158,7 @@ impl PeerHttpClient {
             return Err(PostError::Unreachable(why.to_owned()));
         }
         self.base = Some(base);
-        Ok(PeerResponse { status, body, is_marked, agrees_to_rest })
+        Ok(PeerResponse { status, body, is_marked, agrees_to_rest, tag })
     }
 
     fn find_base(&self) -> Result<String, PostError> {

@@ -13,7 +13,7 @@ use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
 use super::own::Own;
 use super::peer::{Lane, Peer};
-use crate::raft::{Index, Message, Term};
+use crate::raft::{HistoryTag, Index, Message, Term};
 use crate::stats::{self, Stat};
 use crate::storage::Reader;
 use crate::util::hex;
@@ -42,7 +42,7 @@ impl OutboundState {
 #[derive(Debug)]
 pub(super) enum PeerReply {
     Nothing,
-    Message(Message),
+    Message(Message, Option<HistoryTag>),
     Have(u64),
     Held,
     BodyNeeded(String),
@@ -89,6 +89,7 @@ impl PeerConnection {
         path: &str,
         envelope: &FrameEnvelope,
         contents: &FrameContents<'_>,
+        tag: Option<HistoryTag>,
     ) -> Result<PeerReply, PeerRequestError> {
         self.follow_address();
         let unchanged = contents.unchanged_reply(envelope.term);
@@ -96,6 +97,7 @@ impl PeerConnection {
         let options = PostOptions {
             secret: self.shared.own.secret(),
             recovery: Some(self.shared.own.recovery()),
+            tag,
             authorization: None,
             offers_rest: unchanged.is_some(),
             silence_max: match (self.lane, contents) {
@@ -123,11 +125,13 @@ impl PeerConnection {
             204 => {
                 self.succeeded();
                 match unchanged {
-                    Some(message) if answer.agrees_to_rest => Ok(PeerReply::Message(message)),
+                    Some(message) if answer.agrees_to_rest => {
+                        Ok(PeerReply::Message(message, answer.tag))
+                    }
                     _ => Ok(PeerReply::Nothing),
                 }
             }
-            200 => self.read(&answer.body),
+            200 => self.read(&answer.body, answer.tag),
             status if answer.is_marked => {
                 Err(self.refused(status, &String::from_utf8_lossy(&answer.body)))
             }
@@ -164,7 +168,7 @@ impl PeerConnection {
         }
     }
 
-    fn read(&self, body: &[u8]) -> Result<PeerReply, PeerRequestError> {
+    fn read(&self, body: &[u8], tag: Option<HistoryTag>) -> Result<PeerReply, PeerRequestError> {
         let (envelope, contents) =
             frame::decode(body).map_err(|bad| self.refused(200, &bad.to_string()))?;
         let own = &self.shared.own;
@@ -177,7 +181,7 @@ impl PeerConnection {
         self.succeeded();
         match contents {
             FrameContents::Message(payload) => {
-                Ok(PeerReply::Message(Message { term: envelope.term, payload }))
+                Ok(PeerReply::Message(Message { term: envelope.term, payload }, tag))
             }
             FrameContents::Have { offset } => Ok(PeerReply::Have(offset)),
             FrameContents::Held => Ok(PeerReply::Held),

@@ -9,26 +9,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded};
-
 use super::call::marked;
 use super::contents::{Digest, FrameContents};
 use super::frame::{self, FrameEnvelope, HEAD_BYTES_MAX};
-use super::interfaces::{Inbox, Known};
+use super::interfaces::{Inbox, Known, ReplyReceiver, ReplySlot};
 use super::limits::{
     BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
     URGENT_REPLY_MAX,
 };
 use super::links::MESSAGE_PATH;
-use super::own::{OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
+use super::own::{HISTORY_HEADER, OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::quiescence::REST_HEADER;
 use super::receiving::{
     BUSY, FilePiece, InboundError, IncomingTransfers, MALFORMED, NO_SPACE, SnapshotMeta,
 };
 use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::command::Command;
-use crate::http::{Content, Handler, Method, Reply, Request};
-use crate::raft::{self, EntryId, EntryKind, Head, Index, Message, NodeId, Payload};
+use crate::http::{Content, Handler, Header, Method, Reply, Request};
+use crate::raft::{self, EntryId, EntryKind, Head, HistoryTag, Index, Message, NodeId, Payload};
 use crate::stats::{self, Stat};
 use crate::storage::bodies::Bodies;
 use crate::storage::{BODY_BYTES_MAX, Entry, Reader};
@@ -55,7 +53,7 @@ pub struct Inbound {
 enum InboundReply {
     Nothing,
     Contents(FrameContents<'static>),
-    Message(Message),
+    Message(Message, Option<HistoryTag>),
 }
 
 impl Inbound {
@@ -109,16 +107,19 @@ impl Inbound {
         if unchanged.is_some() {
             self.own.quiescence().watch(&request.client);
         }
-        let answer = self.answer_to(&request.path, &envelope, contents).inspect_err(|refusal| {
-            if refusal.status == NO_SPACE {
-                self.inbox.transfer_refused(&refusal.text);
-            }
-        })?;
-        if matches!(&answer, InboundReply::Message(reply) if Some(reply) == unchanged.as_ref())
+        let tag = request.header(HISTORY_HEADER).and_then(HistoryTag::parse);
+        let answer =
+            self.answer_to(&request.path, &envelope, tag, contents).inspect_err(|refusal| {
+                if refusal.status == NO_SPACE {
+                    self.inbox.transfer_refused(&refusal.text);
+                }
+            })?;
+        if let InboundReply::Message(reply, tag) = &answer
+            && Some(reply) == unchanged.as_ref()
             && request.header(REST_HEADER).is_some()
             && !self.own.quiescence().wants_heartbeats()
         {
-            let headers = vec![(REST_HEADER, "1".into())];
+            let headers = with_tag((REST_HEADER, "1".into()), *tag);
             return Ok(marked(Reply { status: 204, headers, content: Content::Empty }));
         }
         Ok(self.reply(&envelope, answer))
@@ -169,14 +170,15 @@ impl Inbound {
         &self,
         path: &str,
         envelope: &FrameEnvelope,
+        tag: Option<HistoryTag>,
         contents: FrameContents<'_>,
     ) -> Result<InboundReply, InboundError> {
         match (path, contents) {
             (MESSAGE_PATH, FrameContents::Message(payload)) => {
-                Ok(self.deliver(envelope, payload, Vec::new()))
+                Ok(self.deliver(envelope, tag, payload, Vec::new()))
             }
             (MESSAGE_PATH, FrameContents::Append { prev, commit, round, entries }) => {
-                self.append(envelope, prev, entries, (commit, round))
+                self.append(envelope, tag, prev, entries, (commit, round))
             }
             (
                 MESSAGE_PATH,
@@ -187,7 +189,7 @@ impl Inbound {
                     return Ok(InboundReply::Contents(FrameContents::BodyNeeded { sha256 }));
                 };
                 let id = EntryId { term, index: prev.index + 1 };
-                self.append(envelope, prev, vec![Entry { id, kind, body }], (commit, round))
+                self.append(envelope, tag, prev, vec![Entry { id, kind, body }], (commit, round))
             }
             (BODY_PATH, FrameContents::BodyPiece { sha256, bytes, offset, piece }) => {
                 self.body_piece(&sha256, bytes, FilePiece { offset, bytes: piece })
@@ -214,8 +216,8 @@ impl Inbound {
             (SNAPSHOT_PATH, FrameContents::SnapshotEnd { session, sha256 }) => {
                 let snapshot = self.receiving.end_snapshot(&envelope.from, session, &sha256)?;
                 stats::add(Stat::TransportSnapshotsReceived, 1);
-                let (from, (sender, receiver)) = (envelope.from.clone(), bounded(1));
-                self.inbox.snapshot_received(from, envelope.term, snapshot, sender);
+                let (from, (slot, receiver)) = (envelope.from.clone(), ReplySlot::open());
+                self.inbox.snapshot_received_tagged(from, envelope.term, snapshot, tag, slot);
                 Ok(wait_for(&receiver, BULK_REPLY_MAX))
             }
             _ => Err(InboundError::new(MALFORMED, "this message has no meaning under this path")),
@@ -225,6 +227,7 @@ impl Inbound {
     fn append(
         &self,
         envelope: &FrameEnvelope,
+        tag: Option<HistoryTag>,
         prev: EntryId,
         entries: Vec<Entry>,
         (commit, round): (Index, u64),
@@ -235,7 +238,7 @@ impl Inbound {
         let heads = heads(&*self.inbox, &entries)
             .ok_or_else(|| InboundError::new(MALFORMED, "a membership entry cannot be read"))?;
         let payload = Payload::Append { prev, entries: heads, commit, round };
-        Ok(self.deliver(envelope, payload, entries))
+        Ok(self.deliver(envelope, tag, payload, entries))
     }
 
     /// Reads the body of an entry that was sent in pieces; `None` if it has not arrived.
@@ -256,6 +259,7 @@ impl Inbound {
     fn deliver(
         &self,
         envelope: &FrameEnvelope,
+        tag: Option<HistoryTag>,
         payload: Payload,
         entries: Vec<Entry>,
     ) -> InboundReply {
@@ -273,11 +277,11 @@ impl Inbound {
             | Payload::TimeoutNow => Duration::ZERO,
         };
         let message = Message { term: envelope.term, payload };
-        let (sender, receiver) = bounded(1);
+        let (slot, receiver) = ReplySlot::open();
         // An open channel would swallow the node's next message to the sender, such as the request
         // for a vote that follows `TimeoutNow`. So close it first if nobody will read it.
         let receiver = (!wait_max.is_zero()).then_some(receiver);
-        self.inbox.deliver(envelope.from.clone(), message, entries, sender);
+        self.inbox.deliver_tagged(envelope.from.clone(), message, entries, tag, slot);
         receiver.map_or(InboundReply::Nothing, |receiver| wait_for(&receiver, wait_max))
     }
 
@@ -300,14 +304,14 @@ impl Inbound {
     }
 
     fn reply(&self, to: &FrameEnvelope, answer: InboundReply) -> Reply {
-        let (term, contents) = match answer {
+        let (term, contents, tag) = match answer {
             InboundReply::Nothing => {
                 let headers = Vec::new();
                 return marked(Reply { status: 204, headers, content: Content::Empty });
             }
-            InboundReply::Contents(contents) => (0, contents),
-            InboundReply::Message(message) => {
-                (message.term, FrameContents::Message(message.payload))
+            InboundReply::Contents(contents) => (0, contents, None),
+            InboundReply::Message(message, tag) => {
+                (message.term, FrameContents::Message(message.payload), tag)
             }
         };
         let envelope = FrameEnvelope {
@@ -318,7 +322,7 @@ impl Inbound {
             to: to.from.clone(),
         };
         let content = Content::Bytes(contents.encode(&envelope, Vec::new()));
-        let headers = vec![("Content-Type", "application/octet-stream".into())];
+        let headers = with_tag(("Content-Type", "application/octet-stream".into()), tag);
         marked(Reply { status: 200, headers, content })
     }
 }
@@ -347,11 +351,19 @@ impl Drop for LargeMessagePermit<'_> {
 /// in the log or compacted, because their bodies may have been consumed.
 pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) -> Option<Digest> {
     let start = log.start().index;
+    // If a term was used twice, the log may have other entries under the same term and index.
+    let is_other_noop = |entry: &&Entry| {
+        entry.kind == EntryKind::Noop
+            && log.term_at(entry.id.index) == Some(entry.id.term)
+            && log.entries(entry.id.index, 1).is_ok_and(|own| own.first() != Some(entry))
+    };
+    let shared_end = entries.iter().find(is_other_noop).map_or(Index::MAX, |noop| noop.id.index);
     let missing = |entry: &Entry| {
         // The transport does not reject commands that fail to parse.
         let sha256 = Command::body_named_by(entry.command()?).ok()??;
         let id = entry.id;
-        let is_taken = id.index <= start || log.term_at(id.index) == Some(id.term);
+        let is_taken =
+            id.index <= start || (id.index < shared_end && log.term_at(id.index) == Some(id.term));
         if is_taken || inbox.holds_body(&sha256) { None } else { hex::sha256(&sha256) }
     };
     entries.iter().find_map(missing)
@@ -370,8 +382,13 @@ pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
     entries.iter().map(head).collect()
 }
 
-fn wait_for(receiver: &Receiver<Message>, wait_max: Duration) -> InboundReply {
-    receiver.recv_timeout(wait_max).map_or(InboundReply::Nothing, InboundReply::Message)
+fn wait_for(receiver: &ReplyReceiver, wait_max: Duration) -> InboundReply {
+    let message = receiver.message.recv_timeout(wait_max);
+    message.map_or(InboundReply::Nothing, |message| InboundReply::Message(message, receiver.tag()))
+}
+
+fn with_tag(header: Header, tag: Option<HistoryTag>) -> Vec<Header> {
+    [header].into_iter().chain(tag.map(|tag| (HISTORY_HEADER, tag.to_string().into()))).collect()
 }
 
 fn have(offset: u64) -> InboundReply {

@@ -1,20 +1,28 @@
 //! The traits that connect the transport to the rest of the node.
+//!
+//! The hidden methods whose names end in `_tagged` also carry a [`HistoryTag`]. Their default is to
+//! drop it, so that implementations which were written for release 0.6.0 keep working.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::os::fs::UnwatchedFile as File;
-use crate::raft::{Append, Configuration, EntryId, Index, Message, NodeId, Term};
+use crate::raft::{Append, Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 
 /// Callbacks from the peer threads. They must not block.
 pub trait Events: Send + Sync {
     /// A Raft message arrived in a response.
     fn received(&self, from: &NodeId, message: Message);
+
+    #[doc(hidden)]
+    fn received_tagged(&self, from: &NodeId, message: Message, _: Option<HistoryTag>) {
+        self.received(from, message);
+    }
 
     /// An append has ended, delivered or not, so the next may be queued. Called after `received`.
     fn append_ended(&self, to: &NodeId);
@@ -53,6 +61,39 @@ pub trait Outbound: Send {
 
     /// Queues a snapshot transfer.
     fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index);
+
+    #[doc(hidden)]
+    fn send_tagged(
+        &self,
+        to: &NodeId,
+        message: Message,
+        membership_index: Index,
+        _: Option<HistoryTag>,
+    ) {
+        self.send(to, message, membership_index);
+    }
+
+    #[doc(hidden)]
+    fn append_tagged(
+        &self,
+        append: Append,
+        recent: Vec<Entry>,
+        membership_index: Index,
+        _: Option<HistoryTag>,
+    ) -> bool {
+        self.append(append, recent, membership_index)
+    }
+
+    #[doc(hidden)]
+    fn snapshot_tagged(
+        &self,
+        to: &NodeId,
+        term: Term,
+        membership_index: Index,
+        _: Option<HistoryTag>,
+    ) {
+        self.snapshot(to, term, membership_index);
+    }
 
     /// Queues a body ahead of its entry. Returns false if it cannot be queued.
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool;
@@ -141,6 +182,18 @@ pub trait Inbox: Send + Sync {
     /// to end the request without one.
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>);
 
+    #[doc(hidden)]
+    fn deliver_tagged(
+        &self,
+        from: NodeId,
+        message: Message,
+        entries: Vec<Entry>,
+        _: Option<HistoryTag>,
+        reply: ReplySlot,
+    ) {
+        self.deliver(from, message, entries, reply.message);
+    }
+
     /// Whether a body is held, or not needed any more.
     fn holds_body(&self, sha256: &str) -> bool;
 
@@ -176,6 +229,56 @@ pub trait Inbox: Send + Sync {
         snapshot: ReceivedSnapshot,
         reply: Sender<Message>,
     );
+
+    #[doc(hidden)]
+    fn snapshot_received_tagged(
+        &self,
+        from: NodeId,
+        term: Term,
+        snapshot: ReceivedSnapshot,
+        _: Option<HistoryTag>,
+        reply: ReplySlot,
+    ) {
+        self.snapshot_received(from, term, snapshot, reply.message);
+    }
+}
+
+/// Takes the response to an open request. It is public only because [`Inbox`] mentions it.
+pub struct ReplySlot {
+    message: Sender<Message>,
+    tag: Arc<OnceLock<HistoryTag>>,
+}
+
+/// Receives what is put into a [`ReplySlot`]. The tag is set before the message arrives.
+pub(crate) struct ReplyReceiver {
+    pub(crate) message: Receiver<Message>,
+    tag: Arc<OnceLock<HistoryTag>>,
+}
+
+impl ReplySlot {
+    pub(crate) fn open() -> (Self, ReplyReceiver) {
+        let (sender, message) = bounded(1);
+        let slot = Self::from_sender(sender);
+        let tag = Arc::clone(&slot.tag);
+        (slot, ReplyReceiver { message, tag })
+    }
+
+    /// A slot whose receiver takes no tag.
+    pub(crate) fn from_sender(message: Sender<Message>) -> Self {
+        Self { message, tag: Arc::default() }
+    }
+
+    /// Returns the message if the request no longer waits.
+    pub(crate) fn fill(self, message: Message, tag: HistoryTag) -> Option<Message> {
+        self.tag.get_or_init(|| tag);
+        self.message.try_send(message).err().map(crossbeam_channel::TrySendError::into_inner)
+    }
+}
+
+impl ReplyReceiver {
+    pub(crate) fn tag(&self) -> Option<HistoryTag> {
+        self.tag.get().copied()
+    }
 }
 
 /// A received snapshot, synced and verified. The consumer must move or remove its file.

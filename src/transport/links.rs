@@ -18,9 +18,9 @@ use super::exchange::{OutboundState, PeerConnection, PeerReply};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
-use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder, Urgent};
+use super::peer::{AppendOrder, Lane, MessageOrder, Peer, SnapshotOrder, Urgent};
 use crate::os::{self, SpinWait};
-use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
+use crate::raft::{Append, HistoryTag, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Reader};
 
@@ -90,27 +90,18 @@ impl Links {
     /// Queues a message on the urgent connection. A heartbeat replaces a queued heartbeat. A full
     /// queue drops its oldest message. An append or a snapshot makes the peer's thread panic.
     pub fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
-        if let Some(peer) = self.peers.get(to)
-            && !peer.push(message, membership_index)
-        {
-            stats::add(Stat::TransportDropped, 1);
-        }
+        self.send_tagged(to, message, membership_index, None);
     }
 
     /// Queues an append. Returns false if one is still pending or the peer is unknown. `recent`
     /// holds entries directly after `prev`, which then need not be read from the log.
     pub fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
-        let Some(peer) = self.peers.get(&append.to) else { return false };
-        let epoch = self.shared.epoch();
-        peer.order_append(AppendOrder { append, recent, membership_index, epoch })
+        self.append_tagged(append, recent, membership_index, None)
     }
 
     /// Queues a snapshot transfer. `Events::snapshot_ended` reports its outcome.
     pub fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index) {
-        if let Some(peer) = self.peers.get(to) {
-            let epoch = self.shared.epoch();
-            peer.order_snapshot(SnapshotOrder { term, membership_index, epoch });
-        }
+        self.snapshot_tagged(to, term, membership_index, None);
     }
 
     /// Queues a body ahead of its entry. It is retried until the peer has it or it is withdrawn.
@@ -189,6 +180,45 @@ impl Outbound for Links {
         Self::snapshot(self, to, term, membership_index);
     }
 
+    fn send_tagged(
+        &self,
+        to: &NodeId,
+        message: Message,
+        membership_index: Index,
+        tag: Option<HistoryTag>,
+    ) {
+        if let Some(peer) = self.peers.get(to)
+            && !peer.push(MessageOrder { message, membership_index, tag })
+        {
+            stats::add(Stat::TransportDropped, 1);
+        }
+    }
+
+    fn append_tagged(
+        &self,
+        append: Append,
+        recent: Vec<Entry>,
+        membership_index: Index,
+        tag: Option<HistoryTag>,
+    ) -> bool {
+        let Some(peer) = self.peers.get(&append.to) else { return false };
+        let epoch = self.shared.epoch();
+        peer.order_append(AppendOrder { append, recent, membership_index, tag, epoch })
+    }
+
+    fn snapshot_tagged(
+        &self,
+        to: &NodeId,
+        term: Term,
+        membership_index: Index,
+        tag: Option<HistoryTag>,
+    ) {
+        if let Some(peer) = self.peers.get(to) {
+            let epoch = self.shared.epoch();
+            peer.order_snapshot(SnapshotOrder { term, membership_index, tag, epoch });
+        }
+    }
+
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
         Self::hand_body(self, to, sha256)
     }
@@ -229,22 +259,23 @@ fn run_urgent(mut connection: PeerConnection) {
     let mut spin = SpinWait::default();
     loop {
         match connection.peer.next_urgent(&mut spin) {
-            Urgent::Send(message, index) => send(&mut connection, message, index),
+            Urgent::Send(order) => send(&mut connection, order),
             Urgent::Probe => connection.probe(),
             Urgent::Stop => return,
         }
     }
 }
 
-fn send(connection: &mut PeerConnection, message: Message, membership_index: Index) {
+fn send(connection: &mut PeerConnection, order: MessageOrder) {
+    let MessageOrder { message, membership_index, tag } = order;
     let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
     let envelope = connection.envelope(message.term, membership_index);
     let contents = FrameContents::Message(message.payload);
     connection.peer.count(|counters| counters.messages += 1);
     stats::add(Stat::TransportMessagesSent, 1);
-    match connection.exchange(MESSAGE_PATH, &envelope, &contents) {
-        Ok(PeerReply::Message(answer)) if !connection.peer.is_stopping() => {
-            connection.shared.events.received(&connection.peer.id, answer);
+    match connection.exchange(MESSAGE_PATH, &envelope, &contents, tag) {
+        Ok(PeerReply::Message(answer, tag)) if !connection.peer.is_stopping() => {
+            connection.shared.events.received_tagged(&connection.peer.id, answer, tag);
         }
         Ok(_) => {}
         Err(_) => {

@@ -80,6 +80,9 @@ pub(crate) use bulk::gather;
 pub(crate) use call::CallConnection;
 pub use call::{CallError, MARK, Way, call, marked};
 pub use inbound::Inbound;
+#[cfg(test)]
+pub(crate) use interfaces::ReplyReceiver;
+pub(crate) use interfaces::ReplySlot;
 pub use interfaces::{
     BodySource, Events, Inbox, Known, Outbound, PeerStatus, ReceivedSnapshot, SnapshotSource,
     SnapshotStream,

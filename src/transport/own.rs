@@ -25,6 +25,10 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
+/// The header that carries a [`crate::raft::HistoryTag`], in requests and responses. It is no part
+/// of the frame, because releases up to 0.6.0 refuse a frame with further fields.
+pub(super) const HISTORY_HEADER: &str = "x-quorlite-history";
+
 /// The refusal of a message from another cluster. A sender of release 0.3.0 recognises it by these
 /// words.
 pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";

@@ -11,7 +11,7 @@ use ureq::Agent;
 use super::interfaces::PeerStatus;
 use super::limits::{BODIES_WAITING_MAX, BULK_MAX, URGENT_WAITING_MAX};
 use crate::os;
-use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
+use crate::raft::{Append, HistoryTag, Index, Message, NodeId, Payload, Term};
 use crate::storage::Entry;
 
 /// The number of distinct errors logged per outage, once each. Alternating errors, as from a proxy,
@@ -27,12 +27,21 @@ pub(super) enum Lane {
     Bulk,
 }
 
+/// A queued message for the urgent connection.
+#[derive(Debug)]
+pub(super) struct MessageOrder {
+    pub(super) message: Message,
+    pub(super) membership_index: Index,
+    pub(super) tag: Option<HistoryTag>,
+}
+
 /// A queued append.
 #[derive(Clone, Debug)]
 pub(super) struct AppendOrder {
     pub(super) append: Append,
     pub(super) recent: Vec<Entry>,
     pub(super) membership_index: Index,
+    pub(super) tag: Option<HistoryTag>,
     pub(super) epoch: u64,
 }
 
@@ -41,13 +50,14 @@ pub(super) struct AppendOrder {
 pub(super) struct SnapshotOrder {
     pub(super) term: Term,
     pub(super) membership_index: Index,
+    pub(super) tag: Option<HistoryTag>,
     pub(super) epoch: u64,
 }
 
 /// The next task for the urgent connection.
 #[derive(Debug)]
 pub(super) enum Urgent {
-    Send(Message, Index),
+    Send(MessageOrder),
     Probe,
     Stop,
 }
@@ -75,7 +85,7 @@ pub(super) struct Peer {
 struct PeerQueues {
     address: Arc<str>,
     is_stopping: bool,
-    messages: VecDeque<(Message, Index)>,
+    messages: VecDeque<MessageOrder>,
     is_probe_due: bool,
     append: Option<AppendOrder>,
     /// Whether an append is queued or in flight.
@@ -107,19 +117,19 @@ impl Peer {
     }
 
     /// Queues a message. Returns false if the full queue dropped its oldest message.
-    pub(super) fn push(&self, message: Message, membership_index: Index) -> bool {
+    pub(super) fn push(&self, order: MessageOrder) -> bool {
         let mut state = self.lock();
         let is_heartbeat = |message: &Message| matches!(message.payload, Payload::Heartbeat { .. });
-        if is_heartbeat(&message) {
+        if is_heartbeat(&order.message) {
             // A newer heartbeat supersedes an older one.
-            state.messages.retain(|(waiting, _)| !is_heartbeat(waiting));
+            state.messages.retain(|waiting| !is_heartbeat(&waiting.message));
         }
         let has_capacity = state.messages.len() < URGENT_WAITING_MAX;
         if !has_capacity {
             state.messages.pop_front();
             state.counters.dropped += 1;
         }
-        state.messages.push_back((message, membership_index));
+        state.messages.push_back(order);
         drop(state);
         self.urgent_work.notify_one();
         has_capacity
@@ -238,9 +248,7 @@ impl Peer {
     pub(super) fn next_urgent(&self, spin: &mut os::SpinWait) -> Urgent {
         let poll = |(): &mut ()| {
             let mut state = self.lock();
-            let (message, index) =
-                if state.is_stopping { None } else { state.messages.pop_front() }?;
-            Some(Urgent::Send(message, index))
+            if state.is_stopping { None } else { state.messages.pop_front().map(Urgent::Send) }
         };
         spin.wait(&mut (), poll, |()| self.await_urgent())
     }
@@ -251,8 +259,8 @@ impl Peer {
             if state.is_stopping {
                 return Urgent::Stop;
             }
-            if let Some((message, membership_index)) = state.messages.pop_front() {
-                return Urgent::Send(message, membership_index);
+            if let Some(order) = state.messages.pop_front() {
+                return Urgent::Send(order);
             }
             if std::mem::take(&mut state.is_probe_due) {
                 return Urgent::Probe;

@@ -106,7 +106,7 @@ impl SnapshotUpload {
         connection.peer.count(|counters| counters.snapshot = Some((offset, bytes)));
         let began = Instant::now();
         let envelope = connection.envelope(order.term, order.membership_index);
-        let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request());
+        let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request(), order.tag);
         if self.stage == SnapshotStage::Pieces {
             self.request_size.note(&reply, self.piece().len(), began);
         }
@@ -156,7 +156,7 @@ impl SnapshotUpload {
                 self.stage = self.stage_at(have);
                 SnapshotStep::Continue
             }
-            (SnapshotStage::Ending, Ok(reply @ (PeerReply::Nothing | PeerReply::Message(_)))) => {
+            (SnapshotStage::Ending, Ok(reply @ (PeerReply::Nothing | PeerReply::Message(..)))) => {
                 SnapshotStep::Sent(self.stream.last, reply)
             }
             (SnapshotStage::Ending, Err(PeerRequestError::Lost)) => {
@@ -289,7 +289,7 @@ impl BodyUpload {
             piece: &self.piece,
         };
         let began = Instant::now();
-        let reply = connection.exchange(BODY_PATH, &connection.envelope(0, 0), &contents);
+        let reply = connection.exchange(BODY_PATH, &connection.envelope(0, 0), &contents, None);
         self.request_size.note(&reply, length, began);
         match reply {
             Ok(PeerReply::Held) => {
@@ -322,7 +322,7 @@ impl BodyUpload {
             Ok(
                 PeerReply::Have(_)
                 | PeerReply::Nothing
-                | PeerReply::Message(_)
+                | PeerReply::Message(..)
                 | PeerReply::BodyNeeded(_),
             )
             | Err(PeerRequestError::Refused(_) | PeerRequestError::Lost) => {

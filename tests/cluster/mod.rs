@@ -34,6 +34,8 @@ mod disk_space;
 mod erased;
 mod extensions;
 #[cfg(test)]
+mod forks;
+#[cfg(test)]
 mod hangs;
 mod idle;
 mod kills;

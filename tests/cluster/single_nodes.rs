@@ -295,7 +295,7 @@ fn a_node_notices_that_the_others_were_put_back_from_images() {
 
 #[test]
 fn two_images_go_on_although_the_returning_node_wins_an_election() {
-    // Each start skips terms and adds entries, so the node's log is both newer and longer.
+    // Each start raises the term and adds entries, so the node's log is both newer and longer.
     return_to_two_images(5);
 }
 
@@ -380,12 +380,7 @@ fn a_replica_notices_that_its_voter_was_put_back_and_has_written_past_it() {
     cluster.converge(WAIT_MAX);
     let lost_term = cluster.role(1).unwrap().1;
     put_back(&mut cluster, &image);
-    // Two starts draw the same term once in a thousand runs.
-    if cluster.role(1).unwrap().1 == lost_term {
-        put_back(&mut cluster, &image);
-        assert!(cluster.role(1).unwrap().1 > lost_term + 1, "a start skips terms");
-        return;
-    }
+    assert_eq!(cluster.role(1).unwrap().1, lost_term, "the term is used twice");
     cluster.node(1).execute(&["INSERT INTO t VALUES(3)"]);
     cluster.node(1).execute(&["UPDATE t SET n = 1"]);
     cluster.spawn(2);
@@ -413,17 +408,4 @@ fn an_image_from_before_the_others_joined_does_not_stay_a_second_leader() {
     (2..=3).for_each(|number| cluster.spawn(number));
     await_row(&mut cluster, &[1, 2, 3]);
     assert_eq!(lost_value(&cluster, 1), 2);
-}
-
-#[test]
-fn voters_that_start_without_a_leader_do_not_take_the_next_term() {
-    let Some(mut cluster) = Cluster::start(plan(3)) else { return };
-    let before = cluster.term();
-    for _ in 0..3 {
-        (1..=3).for_each(|number| _ = cluster.kill9(number));
-        (2..=3).for_each(|number| cluster.spawn(number));
-        cluster.leader();
-    }
-    // Three draws stay below that once in a million runs.
-    assert!(cluster.term() > before + 20, "an absent voter may have used the next term");
 }

@@ -123,7 +123,7 @@ impl World {
             own.complain_of_cluster(&flight.from.id, &flight.to);
             return true;
         }
-        let (Packet::Message(_, index) | Packet::Append { membership_index: index, .. }) =
+        let (Packet::Message(_, index, _) | Packet::Append { membership_index: index, .. }) =
             &flight.packet
         else {
             return false;

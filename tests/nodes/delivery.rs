@@ -2,15 +2,15 @@
 
 use std::io::Write as _;
 
-use crossbeam_channel::bounded;
-
 use super::network::{Endpoint, FullSnapshot, InFlight, OutboxItem, Packet};
 use super::node::{ELECTION, Node, RunningNode, WaitingPeer, read_body};
 use super::world::World;
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Payload};
 use crate::storage::bodies::{Body, Staging};
-use crate::transport::{Events as _, Inbox as _, Known, ReceivedSnapshot, body_needed, heads};
+use crate::transport::{
+    Events as _, Inbox as _, Known, ReceivedSnapshot, ReplySlot, body_needed, heads,
+};
 use crate::util::hex;
 
 /// Timeout in milliseconds for an unanswered append. `MESSAGE_MAX` applies to small messages.
@@ -92,20 +92,21 @@ impl World {
         let own = self.nodes[at].endpoint().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
         let inbox = &running.inbox;
-        if let Packet::Message(_, index) | Packet::Append { membership_index: index, .. } = &packet
+        if let Packet::Message(_, index, _) | Packet::Append { membership_index: index, .. } =
+            &packet
             && let Known::Removed { index } = inbox.knows(&from.id, *index)
         {
             self.reply(&own, &from, lost(&packet, false));
             return self.reply(&own, &from, Packet::Removed(index));
         }
         match packet {
-            Packet::Message(message, _) => {
+            Packet::Message(message, _, tag) => {
                 let asks = matches!(
                     message.payload,
                     Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. }
                 );
-                let (sender, answer) = bounded(1);
-                inbox.deliver(from.id.clone(), message, Vec::new(), sender);
+                let (sender, answer) = ReplySlot::open();
+                inbox.deliver_tagged(from.id.clone(), message, Vec::new(), tag, sender);
                 if asks {
                     let until = now + MESSAGE_MAX;
                     running.waiting_peers.push(WaitingPeer {
@@ -116,16 +117,22 @@ impl World {
                     });
                 }
             }
-            Packet::Append { append, entries, membership_index } => {
+            Packet::Append { append, entries, membership_index, tag } => {
                 if let Some(digest) = body_needed(&**inbox, &running.log, &entries) {
-                    let before = Packet::Append { append, entries, membership_index };
+                    let before = Packet::Append { append, entries, membership_index, tag };
                     return self.send_body(&from, to, &hex::encode(&digest), before);
                 }
                 let heads = heads(&**inbox, &entries).expect("members can be read");
                 let crate::raft::Append { term, prev, commit, round, .. } = append;
                 let payload = Payload::Append { prev, entries: heads, commit, round };
-                let (sender, answer) = bounded(1);
-                inbox.deliver(from.id.clone(), Message { term, payload }, entries, sender);
+                let (sender, answer) = ReplySlot::open();
+                inbox.deliver_tagged(
+                    from.id.clone(),
+                    Message { term, payload },
+                    entries,
+                    tag,
+                    sender,
+                );
                 let until = now + APPEND_MAX;
                 running.waiting_peers.push(WaitingPeer {
                     who: from,
@@ -178,8 +185,8 @@ impl RunningNode {
         let inbox = &self.inbox;
         match answer {
             Packet::Answer { message, is_append } => {
-                if let Some(message) = message {
-                    inbox.received(&from.id, message);
+                if let Some((message, tag)) = message {
+                    inbox.received_tagged(&from.id, message, tag);
                 }
                 if is_append {
                     self.append_ended(&from.id);
@@ -221,11 +228,11 @@ impl RunningNode {
     }
 
     fn take_snapshot(&self, from: &Endpoint, copy: FullSnapshot) {
-        let FullSnapshot { term, last, membership, settings, bytes } = copy;
+        let FullSnapshot { term, tag, last, membership, settings, bytes } = copy;
         let Body { sha256, bytes, path } = self.store(&bytes, Staging::finish_apart);
         let snapshot = ReceivedSnapshot { last, membership, settings, path, bytes, sha256 };
-        let (sender, _answer) = bounded(1);
-        self.inbox.snapshot_received(from.id.clone(), term, snapshot, sender);
+        let (sender, _answer) = ReplySlot::open();
+        self.inbox.snapshot_received_tagged(from.id.clone(), term, snapshot, tag, sender);
     }
 
     fn store(&self, bytes: &[u8], finish: impl FnOnce(Staging) -> std::io::Result<Body>) -> Body {

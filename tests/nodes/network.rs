@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::os::lock;
-use crate::raft::{Append, EntryId, Index, Message, NodeId, Term};
+use crate::raft::{Append, EntryId, HistoryTag, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 use crate::transport::{Outbound, PeerStatus};
 
 /// An outgoing item, which a link thread would send in a real node.
 pub(super) enum OutboxItem {
-    Message(Message, Index),
-    Append(Append, Vec<Entry>, Index),
-    FullSnapshot(Term),
+    Message(Message, Index, Option<HistoryTag>),
+    Append(Append, Vec<Entry>, Index, Option<HistoryTag>),
+    FullSnapshot(Term, Option<HistoryTag>),
     Body(String),
     Probe,
 }
@@ -54,23 +54,47 @@ impl Outbound for SimulatedLinks {
     }
 
     fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
-        self.queue_item(to, OutboxItem::Message(message, membership_index));
+        self.send_tagged(to, message, membership_index, None);
+    }
+
+    fn send_tagged(
+        &self,
+        to: &NodeId,
+        message: Message,
+        membership_index: Index,
+        tag: Option<HistoryTag>,
+    ) {
+        self.queue_item(to, OutboxItem::Message(message, membership_index, tag));
     }
 
     fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
+        self.append_tagged(append, recent, membership_index, None)
+    }
+
+    fn append_tagged(
+        &self,
+        append: Append,
+        recent: Vec<Entry>,
+        membership_index: Index,
+        tag: Option<HistoryTag>,
+    ) -> bool {
         let to = append.to.clone();
         let is_free = lock(&self.0).appends_out.insert(to.clone());
         if is_free {
-            self.queue_item(&to, OutboxItem::Append(append, recent, membership_index));
+            self.queue_item(&to, OutboxItem::Append(append, recent, membership_index, tag));
         }
         is_free
     }
 
-    fn snapshot(&self, to: &NodeId, term: Term, _: Index) {
+    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index) {
+        self.snapshot_tagged(to, term, membership_index, None);
+    }
+
+    fn snapshot_tagged(&self, to: &NodeId, term: Term, _: Index, tag: Option<HistoryTag>) {
         lock(&self.0).waiting.retain(|(peer, queue_item)| {
-            peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(_))
+            peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(..))
         });
-        self.queue_item(to, OutboxItem::FullSnapshot(term));
+        self.queue_item(to, OutboxItem::FullSnapshot(term, tag));
     }
 
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
@@ -128,6 +152,7 @@ pub(super) struct Endpoint {
 #[derive(Clone)]
 pub(super) struct FullSnapshot {
     pub(super) term: Term,
+    pub(super) tag: Option<HistoryTag>,
     pub(super) last: EntryId,
     pub(super) membership: String,
     pub(super) settings: Vec<u8>,
@@ -137,11 +162,12 @@ pub(super) struct FullSnapshot {
 /// The payload of a message.
 #[derive(Clone)]
 pub(super) enum Packet {
-    Message(Message, Index),
+    Message(Message, Index, Option<HistoryTag>),
     Append {
         append: Append,
         entries: Vec<Entry>,
         membership_index: Index,
+        tag: Option<HistoryTag>,
     },
     FullSnapshot(FullSnapshot),
     Body {
@@ -151,7 +177,7 @@ pub(super) enum Packet {
     },
     /// Completes a message or append request, with or without a response.
     Answer {
-        message: Option<Message>,
+        message: Option<(Message, Option<HistoryTag>)>,
         is_append: bool,
     },
     BodyHeld(String),

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use tempfile::TempDir;
 
 use super::background::Background;
@@ -28,7 +27,7 @@ use crate::node::settings::{ClusterSettings, Settings};
 use crate::node::start::{NodeParts, TransportParts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
 use crate::os::lock;
-use crate::raft::{Message, NodeId, Term};
+use crate::raft::{HistoryTag, NodeId, Term};
 use crate::storage::Reader;
 use crate::storage::watermark::StoredWatermark;
 use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
@@ -45,7 +44,7 @@ pub(super) type PendingPin = oneshot::Receiver<Result<crate::db::snapshot::Snaps
 /// A peer that is waiting for this node's response.
 pub(super) struct WaitingPeer {
     pub(super) who: Endpoint,
-    pub(super) answer: Receiver<Message>,
+    pub(super) answer: crate::transport::ReplyReceiver,
     pub(super) until: u64,
     pub(super) is_append: bool,
 }
@@ -60,7 +59,7 @@ pub(super) struct RunningNode {
     pub(super) background: Background,
     pub(super) waiting_peers: Vec<WaitingPeer>,
     /// Snapshots requested from the writer, with their recipients.
-    snapshots: Vec<(NodeId, Term, PendingPin)>,
+    snapshots: Vec<(NodeId, (Term, Option<HistoryTag>), PendingPin)>,
     pub(super) backup: Option<BackupState>,
     pub(super) next_tick: u64,
     /// The writer is running a statement or waiting for the disk until this time.
@@ -266,21 +265,21 @@ impl Node {
         };
         for (to, item, address) in taken {
             let packet = match item {
-                OutboxItem::Message(message, index) => Packet::Message(message, index),
-                OutboxItem::Append(append, recent, membership_index) => {
+                OutboxItem::Message(message, index, tag) => Packet::Message(message, index, tag),
+                OutboxItem::Append(append, recent, membership_index, tag) => {
                     let entries = gather(&running.log, &append, recent, APPEND_BYTES_MAX);
                     let Some(entries) = entries else {
                         running.append_ended(&to);
                         continue;
                     };
-                    Packet::Append { append, entries, membership_index }
+                    Packet::Append { append, entries, membership_index, tag }
                 }
                 OutboxItem::Body(sha256) => match read_body(&*running.body_refs, &sha256) {
                     Some(bytes) => Packet::Body { sha256, bytes, before: None },
                     None => continue,
                 },
-                OutboxItem::FullSnapshot(term) => {
-                    running.snapshots.push((to, term, running.pin()));
+                OutboxItem::FullSnapshot(term, tag) => {
+                    running.snapshots.push((to, (term, tag), running.pin()));
                     continue;
                 }
                 OutboxItem::Probe => Packet::Probe,
@@ -315,15 +314,16 @@ impl RunningNode {
     fn finished_snapshots(&mut self, now: u64, from: &Endpoint) -> Vec<InFlight> {
         let mut flights = Vec::new();
         let snapshots = std::mem::take(&mut self.snapshots);
-        for (to, term, receiver) in snapshots {
+        for (to, (term, tag), receiver) in snapshots {
             let Ok(pinned) = receiver.try_recv() else {
-                self.snapshots.push((to, term, receiver));
+                self.snapshots.push((to, (term, tag), receiver));
                 continue;
             };
             let snapshot = pinned.expect("a snapshot can be pinned");
             let standing = snapshot.standing().clone();
             let packet = Packet::FullSnapshot(FullSnapshot {
                 term,
+                tag,
                 last: standing.applied,
                 membership: standing.membership.clone(),
                 settings: standing.encode(),

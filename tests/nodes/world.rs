@@ -248,9 +248,13 @@ impl World {
             running.parts.consensus.turn(ticks);
         }
         let mut answers = Vec::new();
-        running.waiting_peers.retain(|peer| match peer.answer.try_recv() {
+        running.waiting_peers.retain(|peer| match peer.answer.message.try_recv() {
             Ok(message) => {
-                answers.push((peer.who.clone(), Some(message), peer.is_append));
+                answers.push((
+                    peer.who.clone(),
+                    Some((message, peer.answer.tag())),
+                    peer.is_append,
+                ));
                 false
             }
             Err(TryRecvError::Empty) if now < peer.until => true,

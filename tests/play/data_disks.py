@@ -58,7 +58,7 @@ def images_elect_a_leader(world: World) -> None:
     for box, image in imaged.items():
         host(f"cp -a {box.path(DATA)}/. {image}")
     boot(newest, *imaged)
-    # Each start skips terms and adds an entry. The newer and longer log then wins an election.
+    # Each start raises the term and adds an entry, so the returning log is newer and longer.
     for _ in range(world.dice.choice([0, 2, 3])):
         for box in (newest, *imaged):
             box.cut_power()

@@ -101,7 +101,7 @@ impl World {
             node.disk.bodies.insert(body);
         }
         let command = Some(Command { name, key, call, body });
-        node.log.insert(id.index, Entry { term: id.term, content: Content::Command, command });
+        node.log.insert(id.index, Entry::new(id.term, Content::Command, command));
         node.waiting.insert(id.index, (id.term, name));
         self.settle(to);
         if super::planted(super::RaftBug::AcknowledgesProposed) {
@@ -119,7 +119,7 @@ impl World {
         let applied = self.nodes[from].state.applied.index;
         let waits = self.clients.iter().filter_map(|client| client.waits_for.as_ref());
         for (_, operation, floor) in waits.filter(|(waits, ..)| *waits == name) {
-            if operation.call == Call::Read {
+            if operation.call == Call::Read && !self.has_restored_image {
                 assert!(applied >= *floor, "{from} reads at {applied}, {floor} was acknowledged");
             }
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::configuration::Configuration;
 use super::super::message::Content;
 use super::super::types::{EntryId, HardState, Index, Term};
+use super::ancestry::Serial;
 use super::machine::{Entry, Machine};
 
 /// One step of a write. Steps reach the disk in order.
@@ -47,6 +48,10 @@ impl Disk {
     pub(super) fn last(&self) -> EntryId {
         let last = self.log.last_key_value();
         last.map_or(self.start, |(index, entry)| EntryId { index: *index, term: entry.term })
+    }
+
+    pub(super) fn last_serial(&self) -> Serial {
+        self.log.last_key_value().map_or(self.checkpoint.serial, |(_, entry)| entry.serial)
     }
 
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use super::super::flaw::{RaftBug, planted};
 use super::super::message::{Content, Head, Message, Payload};
+use super::super::provenance::Provenance;
 use super::super::ready::{Append, Ready};
 use super::super::types::{EntryId, EntryKind, Index, NodeId};
 use super::disk::Write;
 use super::linear::Answer;
 use super::machine::Entry;
-use super::network::Packet;
+use super::network::{Envelope, Packet};
 use super::node::Pending;
 use super::world::{Event, World};
 
@@ -25,13 +26,15 @@ impl World {
             self.at(wait, Event::Deliver { from, to, packet });
             return;
         }
-        let (mut message, entries, state) = match packet {
+        let Envelope { mut message, tag, entries, state, sender } = match packet {
             Packet::Body(body) => {
                 node.disk.bodies.insert(body);
                 return;
             }
-            Packet::Message { message, entries, state } => (message, entries, state),
+            Packet::Message(envelope) => envelope,
         };
+        let snapshot = state.as_ref().map(|state| state.history.clone());
+        let mut provenance = Provenance { tag: Some(tag), snapshot, ..Provenance::default() };
         if let Payload::Append { prev, entries: heads, .. } = &mut message.payload {
             // Accept an entry that refers to a detached body only if the node has that body.
             let is_held = |entry: &Entry| {
@@ -47,6 +50,8 @@ impl World {
                     return;
                 }
             }
+            provenance.noops =
+                (prev.index + 1..).zip(entries.iter().map(|e| e.leadership)).collect();
             let placed = (prev.index + 1..).zip(entries);
             node.stash =
                 placed.map(|(index, entry)| (EntryId { index, term: entry.term }, entry)).collect();
@@ -54,10 +59,19 @@ impl World {
         if let (Payload::Snapshot { last, .. }, Some(state)) = (&message.payload, state) {
             node.received.insert(*last, state);
         }
-        self.note(|| format!("{from} -> {to} {} {:?}", message.term, message.payload));
-        let before = self.before_message(&to, &from, &message);
-        self.node(&to).core().step(&from, message.clone());
-        self.check_message(&to, &message, &before);
+        self.note(|| format!("{from} -> {to} {} {:?} {tag}", message.term, message.payload));
+        let core = self.node(&to).core();
+        let known_fork = core.fork().cloned();
+        let is_admitted = core.admit(&from, &message, &provenance);
+        if core.fork() != known_fork.as_ref() {
+            self.check_fork(&to, sender);
+        }
+        if is_admitted {
+            self.check_reply(&to, &message, sender);
+            let before = self.before_message(&to, &from, &message);
+            self.node(&to).core().step_admitted(&from, message.clone(), &provenance);
+            self.check_message(&to, &message, &before);
+        }
         self.settle(&to);
     }
 
@@ -68,6 +82,9 @@ impl World {
                 return;
             }
             self.check_core(id);
+            self.leaderships += 1;
+            let leadership = self.leaderships;
+            self.node(id).core().set_next_leadership(leadership);
             let Some(ready) = self.node(id).core().take_ready() else { return };
             self.carry_out(id, ready);
         }
@@ -103,7 +120,7 @@ impl World {
         self.serve_reads(id);
         for (to, message) in ready.messages {
             self.check_promise(id, &to, &message);
-            self.send(id, &to, Packet::Message { message, entries: Vec::new(), state: None });
+            self.send(id, &to, Packet::Message(self.envelope(id, &to, message)));
         }
         for append in ready.appends {
             self.send_entries(id, append);
@@ -116,10 +133,11 @@ impl World {
     /// Converts a `Ready` into disk writes and updates the in-memory log.
     fn writes(&mut self, id: &NodeId, ready: &mut Ready) -> Vec<Write> {
         let mut writes = Vec::new();
-        let node = self.node(id);
+        let node = self.nodes.get_mut(id).expect("it gave a ready");
         if let Some(install) = ready.install.take() {
             let state = node.received.get(&install.last).expect("the state came first").clone();
             node.log.clear();
+            node.last = state.serial;
             writes.push(Write::Install(install.last, install.configuration, state));
         }
         if let Some(hard_state) = ready.hard_state.take() {
@@ -127,14 +145,27 @@ impl World {
         }
         let mut entries: BTreeMap<Index, Entry> = BTreeMap::new();
         for (at, kind) in &ready.entries {
-            let own = node.log.get(&at.index).filter(|entry| entry.term == at.term);
-            let entry = match kind {
-                EntryKind::Noop => Entry { term: at.term, content: Content::Noop, command: None },
-                EntryKind::Command | EntryKind::Membership => own
-                    .or_else(|| node.stash.get(at))
+            let point = node.core().history().point_at(at.index).expect("it is in the log");
+            let leadership = point.leadership.unwrap_or_default();
+            let proposed = node.log.get(&at.index).filter(|entry| entry.serial == 0);
+            let received = node.stash.get(at);
+            let mut entry = match kind {
+                EntryKind::Noop => received
+                    .filter(|entry| entry.leadership == leadership)
+                    .cloned()
+                    .unwrap_or(Entry { leadership, ..Entry::new(at.term, Content::Noop, None) }),
+                EntryKind::Command | EntryKind::Membership => proposed
+                    .or(received)
                     .unwrap_or_else(|| panic!("{id}: {at:?} is neither proposed nor received"))
                     .clone(),
             };
+            let parent = self.ancestry.at(node.last, at.index - 1);
+            if entry.serial == 0 {
+                entry.serial = self.ancestry.create_after(parent);
+            }
+            let follows = self.ancestry.parent(entry.serial) == parent;
+            assert!(follows, "{id} appends {at:?} to a log with another history");
+            node.last = entry.serial;
             entries.insert(at.index, entry);
         }
         if let Some((first, _)) = ready.entries.first() {
@@ -213,8 +244,10 @@ impl World {
     }
 
     fn write(&mut self, id: &NodeId, write: Write) {
-        let node = self.node(id);
+        let node = self.nodes.get_mut(id).expect("it writes");
         if let Write::Install(last, _, state) = &write {
+            let keeps = self.ancestry.contains(state.serial, node.state.serial);
+            assert!(keeps, "{id} installs a snapshot that lacks what it has applied");
             node.state = (**state).clone();
             node.commit = node.commit.max(last.index);
         }
@@ -237,7 +270,7 @@ impl World {
     /// Applies committed entries and responds to their clients.
     fn apply(&mut self, id: &NodeId) {
         loop {
-            let node = self.node(id);
+            let node = self.nodes.get_mut(id).expect("it applies");
             let index = node.state.applied.index + 1;
             if index > node.commit {
                 break;
@@ -245,6 +278,8 @@ impl World {
             let entry = node.disk.log.get(&index);
             let entry = entry.unwrap_or_else(|| panic!("{id} is to apply {index}, and lacks it"));
             let at = EntryId { index, term: entry.term };
+            let follows = self.ancestry.parent(entry.serial) == node.state.serial;
+            assert!(follows, "{id} applies {at:?} to a state with another history");
             let answer = node.state.apply(at, &entry.clone());
             let waiting = node.waiting.remove(&index);
             self.check_applied(id, at);
@@ -304,6 +339,7 @@ impl World {
     pub(super) fn write_failed(&mut self, id: &NodeId) {
         let node = self.node(id);
         node.log = node.disk.log.clone();
+        node.last = node.disk.last_serial();
         let last = node.disk.last();
         let waiting = std::mem::take(&mut node.waiting);
         let (kept, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -357,7 +393,8 @@ impl World {
             let payload = Payload::Append { prev, entries: heads, commit, round };
             let message = Message { term: append.term, payload };
             self.check_promise(id, &to, &message);
-            is_sent &= self.send(id, &to, Packet::Message { message, entries, state: None });
+            let envelope = Envelope { entries, ..self.envelope(id, &to, message) };
+            is_sent &= self.send(id, &to, Packet::Message(envelope));
         }
         // Report known delivery failures, and occasionally a false one.
         let is_told = !is_sent || self.random.chance(50);
@@ -378,9 +415,8 @@ impl World {
             term: core.term(),
             payload: Payload::Snapshot { last, configuration: state.configuration.clone() },
         };
-        let state = Some(Box::new(state));
-        let is_sent =
-            is_there && self.send(id, &to, Packet::Message { message, entries: Vec::new(), state });
+        let envelope = Envelope { state: Some(Box::new(state)), ..self.envelope(id, &to, message) };
+        let is_sent = is_there && self.send(id, &to, Packet::Message(envelope));
         let delay = self.random.between(1, self.plan.timeout());
         let sent = is_sent.then_some(last);
         self.at(delay, Event::StateSent { node: id.clone(), life, to, sent });

@@ -20,6 +20,7 @@ impl World {
             ("full disk", plan.full_disks),
             ("clock jump", plan.jumps),
             ("wipe", plan.wipes),
+            ("image", plan.images),
         ] {
             self.plan_next(interval, Event::Fault(kind));
         }
@@ -75,6 +76,10 @@ impl World {
             "clock jump" => {
                 self.jump(&id);
                 plan.jumps
+            }
+            "image" => {
+                self.take_or_restore_images(machine);
+                plan.images
             }
             _ => {
                 self.wipe(machine);
@@ -198,6 +203,12 @@ impl World {
             self.restart(machine);
             return;
         }
+        self.replace_node(machine);
+    }
+
+    /// Starts a node with a new id and an empty disk in place of one that is down.
+    pub(super) fn replace_node(&mut self, machine: usize) {
+        let id = self.machines[machine].clone();
         let node = self.node(&id);
         node.is_dead = true;
         let interval = node.interval;

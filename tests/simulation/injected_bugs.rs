@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use super::super::flaw::{RaftBug, plant};
+use super::plan::IMAGES_FROM;
 use super::runs::run;
 
 /// Each bug must be found within this many seeds.
@@ -44,6 +45,8 @@ const FLAWS: &[RaftBug] = &[
     RaftBug::LossNotBelieved,
     RaftBug::VotesInDoubt,
     RaftBug::DoubtEndsEarly,
+    RaftBug::MatchesByTerm,
+    RaftBug::CountsForkedMembers,
     RaftBug::AppliesTwice,
     RaftBug::OldIdentity,
     RaftBug::ForgetsVote,
@@ -56,7 +59,9 @@ const FLAWS: &[RaftBug] = &[
 /// Returns the first seed that finds the bug, and the failure message.
 fn find(flaw: RaftBug) -> Option<(u64, String)> {
     plant(Some(flaw));
-    let found = (1..=SEEDS_MAX).find_map(|seed| Some((seed, run(seed, None).err()?)));
+    let needs_images = matches!(flaw, RaftBug::MatchesByTerm | RaftBug::CountsForkedMembers);
+    let first = if needs_images { IMAGES_FROM } else { 0 };
+    let found = (1..=SEEDS_MAX).find_map(|seed| Some((seed, run(first + seed, None).err()?)));
     plant(None);
     found
 }

@@ -128,6 +128,9 @@ impl World {
             }
             self.check_leadership(id, term);
         }
+        if self.has_restored_image {
+            return;
+        }
         self.check_progress(id);
         let committed = self.invariants.committed.len() as Index;
         if commit > committed {
@@ -149,6 +152,9 @@ impl World {
     fn check_leadership(&mut self, id: &NodeId, term: Term) {
         self.note(|| format!("{id} leads term {term}"));
         self.count("elections won");
+        if self.has_restored_image {
+            return;
+        }
         let leader = self.invariants.leaders.entry(term).or_insert_with(|| id.clone());
         assert!(leader == id, "two leaders in term {term}: {leader} and {id}");
         let core = self.nodes[id].core.as_ref().expect("it leads");
@@ -227,7 +233,7 @@ impl World {
     /// Checks the commit index before a completed write allows entries to be applied.
     pub(super) fn check_commit(&mut self, id: &NodeId, pending: &Pending) {
         let commit = pending.commit.max(pending.once_durable);
-        if commit > self.invariants.committed.len() as Index {
+        if commit > self.invariants.committed.len() as Index && !self.has_restored_image {
             self.extend(id, commit, std::slice::from_ref(&pending.configuration), pending.term);
         }
     }
@@ -287,7 +293,8 @@ impl World {
             assert!(is_durable, "{id} votes for {vote}, and its disk has {durable:?}");
             let first =
                 self.invariants.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
-            assert!(first == vote, "{id} votes for {first} and {vote} in term {}", message.term);
+            let is_only = first == vote || self.has_restored_image;
+            assert!(is_only, "{id} votes for {first} and {vote} in term {}", message.term);
         }
         let matched = match &message.payload {
             Payload::Appended { matched, .. } | Payload::HeartbeatReply { matched, .. } => *matched,
@@ -302,6 +309,9 @@ impl World {
 
     /// Checks that a disk's state never regresses and that its log matches the others.
     pub(super) fn check_disk(&mut self, id: &NodeId) {
+        if self.has_restored_image {
+            return;
+        }
         let node = &self.nodes[id];
         let disk = &node.disk;
         let new = disk.hard_state.clone();
@@ -330,6 +340,9 @@ impl World {
 
     /// Checks that an entry is applied once, in order, with its body, and identically on all nodes.
     pub(super) fn check_applied(&mut self, id: &NodeId, at: EntryId) {
+        if self.has_restored_image {
+            return;
+        }
         let node = &self.nodes[id];
         let committed = self.invariants.committed_at(at.index);
         assert!(committed == Some(at), "{id} applies {at:?}, and {committed:?} is committed");
@@ -354,7 +367,6 @@ impl World {
         let node = self.nodes.get_mut(id).expect("it is told");
         let core = node.core.as_ref().expect("it is up");
         assert!(!core.is_impossible(from, message), "{from} can say this: {message:?}");
-        assert!(!core.lacks_committed(message, EntryId::default()), "{from} lacks nothing");
         let is_answer = matches!(
             message.payload,
             Payload::HeartbeatReply { .. } | Payload::Appended { .. } | Payload::Refused { .. }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::super::configuration::Configuration;
+use super::super::history::{History, LeadershipId, NO_ID};
 use super::super::message::Content;
 use super::super::types::{EntryId, Term};
+use super::ancestry::Serial;
 use super::linear::{Answer, Call};
 use super::random::chain;
 
@@ -24,9 +26,16 @@ pub(super) struct Entry {
     pub(super) term: Term,
     pub(super) content: Content,
     pub(super) command: Option<Command>,
+    /// The id in a no-op.
+    pub(super) leadership: LeadershipId,
+    pub(super) serial: Serial,
 }
 
 impl Entry {
+    pub(super) fn new(term: Term, content: Content, command: Option<Command>) -> Self {
+        Self { term, content, command, leadership: NO_ID, serial: 0 }
+    }
+
     pub(super) fn hash(&self, before: u64) -> u64 {
         let mut hash = chain(before, self.term);
         match &self.content {
@@ -51,11 +60,16 @@ pub(super) struct Machine {
     pub(super) digest: u64,
     /// The configuration at the applied index.
     pub(super) configuration: Configuration,
+    pub(super) history: History,
+    /// The serial number of the applied entry.
+    pub(super) serial: Serial,
 }
 
 impl Machine {
     pub(super) fn apply(&mut self, id: EntryId, entry: &Entry) -> Answer {
         self.applied = id;
+        self.serial = entry.serial;
+        self.history.push(entry.term, entry.leadership);
         self.digest = entry.hash(chain(self.digest, id.index));
         if let Content::Configuration(configuration) = &entry.content {
             self.configuration = configuration.clone();

@@ -6,10 +6,12 @@
 //! must be linearizable. A failed run prints its seed and last events. Runs are independent, and
 //! the real clock only limits the total time.
 
+mod ancestry;
 mod clients;
 mod disk;
 mod driver;
 mod faults;
+mod images;
 mod injected_bugs;
 mod invariants;
 #[path = "../checker/linear.rs"]

@@ -3,14 +3,26 @@
 use std::collections::BTreeSet;
 
 use super::super::message::{Message, Payload};
+use super::super::provenance::HistoryTag;
 use super::super::types::NodeId;
+use super::ancestry::SenderLog;
 use super::machine::{Entry, Machine};
 use super::world::{Event, World};
 
 #[derive(Clone, Debug)]
 pub(super) enum Packet {
-    Message { message: Message, entries: Vec<Entry>, state: Option<Box<Machine>> },
+    Message(Envelope),
     Body(u64),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Envelope {
+    pub(super) message: Message,
+    pub(super) tag: HistoryTag,
+    pub(super) entries: Vec<Entry>,
+    pub(super) state: Option<Box<Machine>>,
+    /// Only the invariants read this.
+    pub(super) sender: SenderLog,
 }
 
 /// Which machine cannot send to which.
@@ -18,6 +30,17 @@ pub(super) enum Packet {
 pub(super) struct Cuts(pub(super) BTreeSet<(usize, usize)>);
 
 impl World {
+    pub(super) fn envelope(&self, from: &NodeId, to: &NodeId, message: Message) -> Envelope {
+        let node = &self.nodes[from];
+        let prev = match message.payload {
+            Payload::Append { prev, .. } => Some(prev),
+            _ => None,
+        };
+        let tag = node.core.as_ref().expect("it sends").tag_for(to, message.term, prev);
+        let sender = SenderLog { last: node.last, applied: node.state.serial };
+        Envelope { message, tag, entries: Vec::new(), state: None, sender }
+    }
+
     /// Sends or drops a packet. Returns whether it may arrive.
     #[expect(clippy::needless_pass_by_value, reason = "what is sent is gone; there may be copies")]
     pub(super) fn send(&mut self, from: &NodeId, to: &NodeId, packet: Packet) -> bool {
@@ -34,10 +57,7 @@ impl World {
             self.count("dropped");
             return false;
         }
-        let is_bulk = matches!(
-            &packet,
-            Packet::Message { message: Message { payload: Payload::Snapshot { .. }, .. }, .. }
-        );
+        let is_bulk = matches!(&packet, Packet::Message(envelope) if envelope.state.is_some());
         let mut copies = 1;
         if !self.is_healing && self.random.chance(self.plan.duplicates) {
             self.count("doubled");

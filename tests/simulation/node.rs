@@ -6,6 +6,7 @@ use super::super::configuration::Configuration;
 use super::super::core::{Core, Start};
 use super::super::flaw::{RaftBug, planted};
 use super::super::types::{EntryId, HardState, Index, NodeId, Term};
+use super::ancestry::Serial;
 use super::disk::{Disk, Write};
 use super::machine::{Entry, Machine};
 use super::plan::Plan;
@@ -37,6 +38,10 @@ pub(super) struct Node {
     pub(super) lost: BTreeSet<EntryId>,
     /// The log as the core has it, with bodies.
     pub(super) log: BTreeMap<Index, Entry>,
+    /// The serial number of the last entry of that log.
+    pub(super) last: Serial,
+    /// Earlier states of the disk.
+    pub(super) images: Vec<Disk>,
     /// The entries of the last message.
     pub(super) stash: BTreeMap<EntryId, Entry>,
     /// Received snapshots, by their last entry.
@@ -84,6 +89,8 @@ impl Node {
             is_dead: false,
             lost: BTreeSet::new(),
             log: BTreeMap::new(),
+            last: 0,
+            images: Vec::new(),
             stash: BTreeMap::new(),
             received: BTreeMap::new(),
             queue: VecDeque::new(),
@@ -134,6 +141,10 @@ impl Node {
             heartbeat_ticks: plan.heartbeat_ticks,
             seed,
         }));
+        self.last = self.disk.last_serial();
+        let entries = self.disk.log.values().map(|entry| (entry.term, entry.leadership));
+        let history = self.disk.checkpoint.history.clone().continued_by(self.disk.start, entries);
+        self.core().recall_history(history, 0);
     }
 
     /// Crashes the node. Only the first `kept` steps of the current write reach the disk.

@@ -88,10 +88,12 @@ impl World {
             return;
         };
         let content = Content::Configuration(to.clone());
-        node.log.insert(id.index, Entry { term: id.term, content, command: None });
+        node.log.insert(id.index, Entry::new(id.term, content, None));
         self.note(|| format!("{leader} changes members to {to:?} at {id:?}"));
         self.count("changes of members");
-        self.invariants.check_change(leader, (&before, at), to, term);
+        if !self.has_restored_image {
+            self.invariants.check_change(leader, (&before, at), to, term);
+        }
         self.settle(leader);
     }
 

@@ -6,6 +6,9 @@ use super::random::Random;
 /// Units of time in a tick of an average clock.
 pub(super) const TICK: u64 = 100;
 
+/// The runs of this seed and all higher ones restore disk images.
+pub(super) const IMAGES_FROM: u64 = 1_000_000_000_000_000;
+
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) voters: u64,
@@ -31,6 +34,7 @@ pub(super) struct Plan {
     pub(super) full_disks: u64,
     pub(super) jumps: u64,
     pub(super) wipes: u64,
+    pub(super) images: u64,
     /// Writes that a crash interrupts leave a part behind.
     pub(super) is_torn: bool,
     /// Clocks run at half to double speed.
@@ -65,6 +69,7 @@ impl Plan {
             full_disks: rate(often(2), often(12)),
             jumps: rate(often(2), often(12)),
             wipes: rate(often(5), often(25)),
+            images: 0,
             changes: rate(often(1), often(8)),
             transfers: rate(often(1), often(8)),
             checkpoints: rate(10, 300),
@@ -82,6 +87,14 @@ impl Plan {
             slow_disks: random.chance(400),
             trailing: random.below(10),
         }
+    }
+
+    /// Adds disk images. A term is used twice only if members are also out of touch.
+    pub(super) fn with_images(self, random: &mut Random) -> Self {
+        let timeout = self.timeout();
+        let images = random.between(2 * timeout, 8 * timeout);
+        let partitions = random.between(2 * timeout, 12 * timeout);
+        Self { images, partitions, length: 2 * self.length, ..self }
     }
 
     /// Whether a crash may cost synced entries. A node that has lost a change of the members would

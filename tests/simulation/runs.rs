@@ -8,11 +8,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::plan::IMAGES_FROM;
 use super::world::{Memory, World};
 
 /// Numbers of seeds for `cargo test` and for `scripts/check --release`. Each run meets every fault.
 const SHORT_SEEDS: u64 = 40;
 const LONG_SEEDS: u64 = 300;
+
+/// Few runs use a term twice, so these need more seeds.
+const IMAGE_SEEDS: u64 = 120;
 
 /// Worker threads, few enough for small machines.
 const THREADS: u64 = 2;
@@ -54,6 +58,17 @@ const FAULTS: [&str; 32] = [
     "uneven clocks",
     "wipe",
     "writes refused",
+];
+
+/// The same for the seeds with disk images.
+const IMAGE_EVENTS: [&str; 7] = [
+    "changes of members",
+    "forks",
+    "images restored",
+    "partition",
+    "rejoins",
+    "stalemates",
+    "states sent",
 ];
 
 /// Runs a seed. Returns its trace hash and event counts, or the failure.
@@ -107,11 +122,6 @@ fn run_many(first: u64, count: u64, time: Duration) -> u64 {
                         *total.entry(what).or_default() += number;
                     }
                 }
-                Err(text)
-                    if {
-                        eprintln!("seed {seed}: {text}");
-                        false
-                    } => {}
                 Err(text) => failed.lock().expect("no panic in here").push((seed, text)),
             }
         }
@@ -129,7 +139,8 @@ fn run_many(first: u64, count: u64, time: Duration) -> u64 {
     let failed = failed.into_inner().expect("no panic in there");
     let failures: Vec<String> = failed.iter().map(|(seed, text)| report(*seed, text)).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    let missing: Vec<&&str> = FAULTS.iter().filter(|fault| !total.contains_key(**fault)).collect();
+    let expected = if first >= IMAGES_FROM { &IMAGE_EVENTS[..] } else { &FAULTS[..] };
+    let missing: Vec<_> = expected.iter().filter(|fault| !total.contains_key(**fault)).collect();
     assert!(seeds < SHORT_SEEDS || missing.is_empty(), "never tried: {missing:?}");
     seeds
 }
@@ -151,6 +162,11 @@ fn clusters_keep_the_laws_with_more_seeds() {
 }
 
 #[test]
+fn disk_images_cause_no_silent_fork() {
+    run_many(IMAGES_FROM, IMAGE_SEEDS, Duration::ZERO);
+}
+
+#[test]
 #[ignore = "for scripts/simulate, which says for how long"]
 fn for_as_long_as_told() {
     if let Some(seed) = setting("SIMULATE_SEED") {
@@ -163,5 +179,6 @@ fn for_as_long_as_told() {
     let minutes = setting("SIMULATE_MINUTES").unwrap_or(0);
     let seeds = setting("SIMULATE_SEEDS").unwrap_or(0);
     let first = setting("SIMULATE_FIRST").unwrap_or(1_000_000);
+    let first = first + if setting("SIMULATE_IMAGES").is_some() { IMAGES_FROM } else { 0 };
     run_many(first, seeds, Duration::from_secs(60 * minutes));
 }

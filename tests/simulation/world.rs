@@ -8,6 +8,7 @@ use super::super::configuration::Configuration;
 use super::super::core::Core;
 use super::super::message::Content;
 use super::super::types::{EntryId, HardState, NodeId};
+use super::ancestry::Ancestry;
 use super::clients::Client;
 use super::disk::Disk;
 use super::invariants::Invariants;
@@ -15,7 +16,7 @@ use super::linear::Operation;
 use super::machine::{Entry, Machine};
 use super::network::{Cuts, Packet};
 use super::node::Node;
-use super::plan::{Plan, TICK};
+use super::plan::{IMAGES_FROM, Plan, TICK};
 use super::random::{Random, chain};
 
 /// Events remembered for the report of a failure.
@@ -102,6 +103,11 @@ pub(super) struct World {
     pub(super) cuts: Cuts,
     pub(super) is_healing: bool,
     pub(super) invariants: Invariants,
+    pub(super) ancestry: Ancestry,
+    /// From then on, only the invariants of `ancestry` and `images` hold.
+    pub(super) has_restored_image: bool,
+    /// The last leadership id that was handed out.
+    pub(super) leaderships: u64,
     pub(super) clients: Vec<Client>,
     pub(super) history: Vec<Operation>,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -115,7 +121,10 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, memory: Option<Memory>) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(&mut random);
+        let mut plan = Plan::draw(&mut random);
+        if seed >= IMAGES_FROM {
+            plan = plan.with_images(&mut random);
+        }
         let mut world = Self {
             clients: (0..plan.clients).map(Client::new).collect(),
             plan,
@@ -128,6 +137,9 @@ impl World {
             cuts: Cuts::default(),
             is_healing: false,
             invariants: Invariants::default(),
+            ancestry: Ancestry::new(),
+            has_restored_image: false,
+            leaderships: 0,
             history: Vec::new(),
             counts: BTreeMap::new(),
             trace: 0,
@@ -144,7 +156,8 @@ impl World {
         let names: Vec<NodeId> = (0..self.plan.voters).map(|n| format!("{n}.0")).collect();
         let members = Configuration::new(names, []);
         let first = EntryId { term: 1, index: 1 };
-        let entry = Entry { term: 1, content: Content::Configuration(members), command: None };
+        let serial = self.ancestry.create_after(0);
+        let entry = Entry { serial, ..Entry::new(1, Content::Configuration(members), None) };
         let mut checkpoint = Machine::default();
         checkpoint.apply(first, &entry);
         self.invariants.found(first, &entry, checkpoint.digest);
@@ -211,7 +224,11 @@ impl World {
             self.trace = chain(chain(self.trace, time), sequence);
             self.happen(event);
         }
-        self.check_convergence();
+        if self.has_restored_image {
+            self.check_agreement_or_report();
+        } else {
+            self.check_convergence();
+        }
     }
 
     fn happen(&mut self, event: Event) {
@@ -263,6 +280,7 @@ impl World {
             Event::Mend(link) => drop(self.cuts.0.remove(&link)),
             Event::MendAll => self.cuts.0.clear(),
             Event::Heal => self.heal(),
+            Event::HasLeader if self.has_restored_image => {}
             Event::HasLeader => self.check_leader(),
             Event::LastRestart => self.restart_follower(),
         }
@@ -314,6 +332,7 @@ impl World {
         self.settle(id);
         self.check_contact(id);
         self.at(interval, Event::Tick { node: id.clone(), life });
+        self.rejoin_if_forked(id);
     }
 
     /// Ends all faults and restarts stopped nodes.

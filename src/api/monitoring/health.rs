@@ -132,7 +132,9 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     if let Some(hang) = api.node.disk_hang() {
         return Some(format!("[+]store not ready: {hang}; check the disk and the system log"));
     }
-    if let Some(why) = api.node.superseded().or_else(|| api.node.monitor().divergence()) {
+    let monitor = api.node.monitor();
+    let fork = || monitor.stalemate().or_else(|| monitor.divergence());
+    if let Some(why) = api.node.superseded().or_else(fork) {
         return Some(format!("[+]store not ready: {why}"));
     }
     match api.reach_leader(params.timeout()) {

@@ -270,6 +270,7 @@ impl Marked {
         if let Ok(checksum) = self.checksum_after(&FrameSummary { pages, database_pages }) {
             let mut mark = Mark { standing: standing.clone(), ..self.mark.clone() };
             mark.standing.shorten_cluster_state(&self.mark.standing);
+            mark.standing.shorten_history(&self.mark.standing);
             spare_mark::append(&self.folder, &mark.to_text(Some(checksum)));
         }
     }

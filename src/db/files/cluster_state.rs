@@ -37,10 +37,14 @@ impl Standing {
         }
     }
 
-    fn set_state_text(&mut self, text: &str) {
+    /// The text of the membership before the cluster state, or before its closing brace.
+    pub(super) fn without_cluster_state(&self) -> Option<&str> {
         let members = self.membership.split_once(KEY).map(|(members, _)| members);
-        let members = members.or_else(|| self.membership.strip_suffix('}'));
-        let members = members.expect("a log begins with a membership");
+        members.or_else(|| self.membership.strip_suffix('}'))
+    }
+
+    fn set_state_text(&mut self, text: &str) {
+        let members = self.without_cluster_state().expect("a log begins with a membership");
         self.membership = format!("{members}{KEY}{text}}}");
     }
 

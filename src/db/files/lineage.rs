@@ -292,8 +292,9 @@ impl Standing {
 
     /// Takes the body of a membership entry.
     pub(crate) fn set_membership(&mut self, membership: &str) {
-        let state = self.cluster_state();
+        let (state, history) = (self.cluster_state(), self.history_text().map(str::to_owned));
         self.edit_lineage(Some(membership), |_| ());
+        self.set_history_text(history.as_deref());
         if !planted(InjectedBug::MembersDropState) {
             self.set_cluster_state(&state);
         }

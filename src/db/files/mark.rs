@@ -66,8 +66,8 @@ pub struct Standing {
     pub changed_seed: u64,
     /// The last applied timestamp, in Unix milliseconds. It is the lower bound for new stamps.
     pub clock: i64,
-    /// The membership as of `applied`, as a JSON object. The lineage is one of its keys. Another
-    /// is the cluster state, which holds secrets.
+    /// The membership as of `applied`, as a JSON object. Further keys hold the lineage, the
+    /// leaderships and the cluster state, which has secrets.
     pub membership: String,
     /// The settings as of `applied`.
     pub settings: Settings,

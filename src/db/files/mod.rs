@@ -6,6 +6,7 @@ pub(super) mod checksum;
 pub(crate) mod cluster_state;
 pub(crate) mod header;
 pub(super) mod healing;
+mod leaderships;
 pub(crate) mod lineage;
 pub(super) mod mapping;
 pub mod mark;

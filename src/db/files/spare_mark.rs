@@ -47,6 +47,7 @@ pub(super) fn last_after(
     });
     let (mut found, checksum) = held.last()?;
     found.standing.complete_cluster_state(&mark.standing);
+    found.standing.complete_history(&mark.standing);
     Some((found, checksum))
 }
 

@@ -1,8 +1,9 @@
 //! Applies committed entries with changed pages to the database, on every node.
 //!
 //! Each entry carries the chain checksums before and after its changes. If the first does not match
-//! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
-//! do not yield the second, that node is damaged and commits nothing.
+//! the current chain, the entry is skipped. Only leaders up to release 0.6.0 logged such entries,
+//! from outdated drafts. If a node's pages do not yield the second checksum, that node is damaged
+//! and commits nothing.
 
 use std::io::BufRead;
 

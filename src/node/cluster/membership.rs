@@ -45,6 +45,9 @@ pub(in crate::node) struct Membership {
     /// The members that are known to understand the cluster state. An older leader drops the list.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::node) upgraded: BTreeSet<NodeId>,
+    /// The voters that must send history tags; see `raft::forks`. An older leader drops the list.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::node) tagging: BTreeSet<NodeId>,
     /// The nodes that were removed or replaced, the latest last. Their takeovers are void.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::node) removed: Vec<NodeId>,

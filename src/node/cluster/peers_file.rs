@@ -51,8 +51,8 @@ const NAME: &str = "peers.json";
 /// The file's name after the recovery.
 const DONE: &str = "peers.info";
 
-/// Recoveries begin at multiples of this term. A cluster gets that far in about 2,000 starts
-/// without a leader, because each of those skips terms.
+/// Recoveries begin at multiples of this term. A cluster gets that far in a million elections.
+/// Release 0.6.0 skipped terms at random, and needed about 2,000 starts without a leader.
 const TERMS_PER_RECOVERY: Term = 1 << 20;
 
 const BYTES_MAX: u64 = 1 << 20;

@@ -3,8 +3,8 @@
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
 //! nodes), `body_transfers` (large writes), `reconfiguration` (membership), `handover` and
-//! `draining` (leadership), `divergence` (a leader that lacks committed entries), `clock_watch`
-//! (steps of the clock) and `driver` (when ticks run).
+//! `draining` (leadership), `divergence` (a leader that lacks committed entries), `page_chain`
+//! (outdated drafts), `clock_watch` (steps of the clock) and `driver` (when ticks run).
 
 mod addresses;
 mod body_transfers;
@@ -13,6 +13,7 @@ mod divergence;
 mod draining;
 mod driver;
 mod handover;
+mod page_chain;
 mod peers;
 mod proposing;
 mod reconfiguration;
@@ -26,8 +27,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::clock_watch::ClockWatch;
-use self::divergence::LeaderCheck;
 use self::handover::HandoverState;
+use self::page_chain::PendingPages;
 use self::peers::PeerTracker;
 use self::proposing::AcceptedEntry;
 use self::reconfiguration::ChangeQueue;
@@ -38,8 +39,9 @@ use super::messages::{AppendBatch, ConsensusEvent, NodeChannels, WriterOrder};
 use super::requests::{AnswerReceiver, ProposeError};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use super::shared::SharedState;
+use crate::db::lineage::TermRange;
 use crate::os;
-use crate::raft::{Core, Index, NodeId, Ready, Role, Start, Term};
+use crate::raft::{Core, Index, LogSummary, NO_ID, NodeId, Ready, Role, Start, Term};
 use crate::stats::{self, Stat};
 use crate::transport::{Outbound, Own};
 
@@ -68,7 +70,8 @@ pub(super) struct Consensus {
     transport: Arc<Own>,
     links: Box<dyn Outbound>,
     peers: PeerTracker,
-    leader_check: LeaderCheck,
+    /// The last change that an earlier run has applied. The database may not have it yet.
+    changed_before_start: TermRange,
     changes: ChangeQueue,
     handover: HandoverState,
     state: WorkingState,
@@ -80,6 +83,9 @@ struct WorkingState {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
     read_only_tail: ReadOnlyTail,
+    pending_pages: PendingPages,
+    /// The leader that was last published as lacking committed entries.
+    ignored_leader: Option<NodeId>,
     /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
     /// order.
     accepted: VecDeque<AcceptedEntry>,
@@ -119,7 +125,7 @@ struct Ticks {
 #[derive(Clone, PartialEq, Eq)]
 struct LastPublished {
     term: Term,
-    last: Index,
+    log: LogSummary,
     commit: Index,
     is_leading: bool,
     is_candidate: bool,
@@ -136,8 +142,8 @@ impl Consensus {
         events: Receiver<ConsensusEvent>,
         (transport, links): (Arc<Own>, Box<dyn Outbound>),
     ) -> Self {
-        let mut core = core_of(directory);
-        divergence::avoid_used_terms(&mut core);
+        let core = core_of(directory);
+        let changed = directory.changed;
         let standing = directory.machine.standing();
         // Entries that are not applied yet may change the setting.
         let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
@@ -158,11 +164,7 @@ impl Consensus {
             transport,
             links,
             peers: PeerTracker::default(),
-            leader_check: LeaderCheck::new(
-                Arc::clone(&channels.shared),
-                settings.tick(),
-                directory.changed,
-            ),
+            changed_before_start: TermRange { term: changed.term, id: 0, last: changed.index },
             changes: ChangeQueue::new(settings),
             owes_members: directory.owes_members,
             wants_foreign_keys: settings.foreign_keys && !enforces,
@@ -173,7 +175,7 @@ impl Consensus {
 
     fn on_tick(&mut self) {
         self.core.saved(self.shared.writer.saved());
-        if self.shared.successor.get().is_some() || self.leader_check.has_forked() {
+        if self.shared.successor.get().is_some() {
             self.core.set_removed(true);
         }
         self.step_down_if_unfit();
@@ -184,6 +186,7 @@ impl Consensus {
         self.check_peers();
         self.changes.tick();
         self.advance_changes();
+        self.record_tagging_voters();
         self.transfer_when_drained();
         self.follow_priorities();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
@@ -210,8 +213,8 @@ impl Consensus {
             ConsensusEvent::AppendWanted => self.peers.end_append_requests(),
             ConsensusEvent::Compacted { start } => self.core.compacted_to(start),
             ConsensusEvent::Message(arrival) => self.receive(arrival),
-            ConsensusEvent::LeaderSnapshot { from, term, snapshot, reply } => {
-                self.receive_snapshot(&from, term, snapshot, reply);
+            ConsensusEvent::LeaderSnapshot { from, term, snapshot, tag, reply } => {
+                self.receive_snapshot(&from, (term, tag), snapshot, reply);
                 // There is one slot for a snapshot, and the next event may bring another.
                 self.process_ready();
             }
@@ -247,11 +250,11 @@ impl Consensus {
     /// Carries out the core's pending work and publishes the new state.
     fn process_ready(&mut self) {
         self.carry_out_all();
+        self.publish_fork();
         let is_leading = self.core.is_established();
         let was_leading =
             self.state.published.as_ref().is_some_and(|published| published.is_leading);
         if is_leading && !was_leading {
-            self.leader_check.stop_ignoring();
             self.shared.set_inherited(self.core.commit());
             // Publish first, because the writer accepts requests only on a leader.
             self.publish_state(is_leading);
@@ -269,7 +272,7 @@ impl Consensus {
         self.finish_transfer();
         let seen = LastPublished {
             term: self.core.term(),
-            last: self.core.last().index,
+            log: self.core.log_summary(),
             commit: self.core.commit(),
             is_leading,
             is_candidate: !matches!(self.core.role(), Role::Follower { .. } | Role::Leader { .. }),
@@ -286,6 +289,10 @@ impl Consensus {
     }
 
     fn carry_out_all(&mut self) {
+        if matches!(self.core.role(), Role::Candidate { .. }) {
+            // A number from the start would repeat in a virtual machine that is rolled back.
+            self.core.set_next_leadership(os::random_u64().max(NO_ID + 1));
+        }
         while let Some(ready) = self.core.take_ready() {
             self.carry_out(ready);
         }
@@ -339,7 +346,7 @@ impl Consensus {
             self.send_append(append);
         }
         for to in ready.snapshots {
-            self.links.snapshot(&to, self.core.term(), self.memberships.index());
+            self.start_snapshot(&to);
         }
     }
 
@@ -404,6 +411,7 @@ impl Consensus {
             view.leader = leader;
             view.commit = self.core.commit();
             view.last = self.core.last();
+            view.log = self.core.log_summary();
             if view.membership_index != self.memberships.index() || view.membership != *latest {
                 view.membership = latest.clone();
                 view.membership_index = self.memberships.index();
@@ -413,7 +421,7 @@ impl Consensus {
 }
 
 fn core_of(directory: &mut DataDirectory) -> Core {
-    Core::new(Start {
+    let mut core = Core::new(Start {
         id: directory.identity.node_id(),
         hard_state: directory.log.hard_state().clone(),
         log_start: directory.log.start(),
@@ -423,5 +431,7 @@ fn core_of(directory: &mut DataDirectory) -> Core {
         election_ticks: TICKS_PER_ELECTION,
         heartbeat_ticks: TICKS_PER_HEARTBEAT,
         seed: os::random_u64(),
-    })
+    });
+    core.recall_history(directory.history.clone(), directory.changed.index);
+    core
 }

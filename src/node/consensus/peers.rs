@@ -20,10 +20,12 @@ use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::shared::ReplicationState;
 use crate::node::snapshot_transfers::ReceiverState;
 use crate::node::status::PeerStatus;
-use crate::raft::{Append, EntryId, Index, Message, NodeId, Payload, Term};
-use crate::stats::{self, Stat};
+use crate::raft::{
+    Append, EntryId, EntryKind, HistoryTag, Index, Message, NodeId, Payload, Provenance, Term,
+    leadership_in,
+};
 use crate::storage::Entry;
-use crate::transport::APPEND_BYTES_MAX;
+use crate::transport::{APPEND_BYTES_MAX, ReplySlot};
 
 /// Bytes of the newest entries that are sent from memory. Older ones are read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;
@@ -38,9 +40,6 @@ const LIVE_TICKS: u32 = 200;
 /// Link silence after which a member that is receiving a snapshot counts as down.
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 
-/// Interval between log lines about impossible messages, so that a bad peer cannot fill the disk.
-const LOG_IMPOSSIBLE_EVERY: Duration = Duration::from_mins(1);
-
 /// Interval between log lines about a member that lost acknowledged entries.
 const LOG_LOSS_EVERY: Duration = Duration::from_mins(1);
 
@@ -51,13 +50,13 @@ pub(super) struct PeerTracker {
     recent: VecDeque<Entry>,
     recent_bytes: usize,
     /// Reply channels of open requests, keyed by sender and by whether the request is an append.
-    slots: BTreeMap<(NodeId, bool), Sender<Message>>,
+    slots: BTreeMap<(NodeId, bool), ReplySlot>,
     /// Bodies of the entries received since the last `process_ready`.
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     snapshot: Option<LeaderSnapshot>,
     pub(super) body_transfers: BTreeMap<String, BodyTransfer>,
-    /// When an impossible message was last logged.
-    impossible_logged_at: Option<Instant>,
+    /// When a dropped message was last logged.
+    pub(super) dropped_logged_at: Option<Instant>,
     /// When a member's loss of entries was last logged.
     loss_logged_at: Option<Instant>,
 }
@@ -69,9 +68,9 @@ impl PeerTracker {
         self.slots.retain(|(_, is_append), _| !is_append);
     }
 
-    /// Takes the body of a just received entry. A no-op has an empty body.
-    pub(super) fn arrived(&mut self, id: EntryId) -> Arc<[u8]> {
-        self.arrived.remove(&id).unwrap_or_else(|| Arc::from([]))
+    /// Takes the body of a just received entry.
+    pub(super) fn arrived(&mut self, id: EntryId) -> Option<Arc<[u8]>> {
+        self.arrived.remove(&id)
     }
 
     /// Drops the received entries that the core did not take, and returns any unused snapshot.
@@ -117,12 +116,11 @@ impl PeerTracker {
 impl Consensus {
     /// Passes a peer's message to the core.
     pub(super) fn receive(&mut self, incoming: IncomingMessage) {
-        let IncomingMessage { from, message, entries, reply } = incoming;
-        if self.leader_check.ignores(&mut self.core, &from, &message, None) {
-            return;
-        }
-        if self.core.is_impossible(&from, &message) {
-            self.report_impossible(&from);
+        let IncomingMessage { from, message, tag, entries, reply } = incoming;
+        let noops = entries.iter().filter(|entry| entry.kind == EntryKind::Noop);
+        let noops = noops.map(|noop| (noop.id.index, leadership_in(&noop.body))).collect();
+        let provenance = Provenance { tag, noops, snapshot: None };
+        if !self.admits(&from, &message, &provenance) {
             return;
         }
         let is_append = matches!(message.payload, Payload::Append { .. });
@@ -139,7 +137,7 @@ impl Consensus {
             Payload::TimeoutNow | Payload::Vote { is_transfer: true, .. }
         );
         let had_voting_leader = self.does_leader_vote() == Some(true);
-        self.core.step(&from, message);
+        self.core.step_admitted(&from, message, &provenance);
         let is_leader_leaving = had_voting_leader && self.does_leader_vote() == Some(false);
         if is_leader_leaving || (is_transfer && self.core.leader().is_none()) {
             self.hold_requests();
@@ -147,25 +145,13 @@ impl Consensus {
         self.note_leader_contact(&from, commit, is_append);
     }
 
-    /// Reports a dropped message that contradicts the committed log or the known leader.
-    fn report_impossible(&mut self, from: &NodeId) {
-        stats::add(Stat::TransportRefused, 1);
-        if is_due(&mut self.peers.impossible_logged_at, LOG_IMPOSSIBLE_EVERY) {
-            log::error!(
-                "{from} sent a message that contradicts this cluster's state and is not believed: \
-                 it is an impostor (set -cluster-secret), or its data directory was restored by \
-                 hand"
-            );
-        }
-    }
-
     /// Passes a leader's snapshot to the core.
     pub(super) fn receive_snapshot(
         &mut self,
         from: &NodeId,
-        term: Term,
+        (term, tag): (Term, Option<HistoryTag>),
         snapshot: LeaderSnapshot,
-        reply: Sender<Message>,
+        reply: ReplySlot,
     ) {
         let last = snapshot.standing.applied;
         let Some(members) = Membership::decode(snapshot.standing.membership.as_bytes()) else {
@@ -175,18 +161,18 @@ impl Consensus {
         };
         let configuration = members.after(self.memberships.latest(), last.term).configuration();
         let message = Message { term, payload: Payload::Snapshot { last, configuration } };
-        if self.leader_check.ignores(&mut self.core, from, &message, Some(&snapshot.standing)) {
-            self.order(WriterOrder::Discard(snapshot.file));
-            return;
+        let history = Some(snapshot.standing.history());
+        let provenance = Provenance { tag, snapshot: history, ..Provenance::default() };
+        if term >= self.core.term() && self.lacks_unrecorded_change(&snapshot.standing) {
+            self.core.reject_leader(from, term, &provenance);
         }
-        if self.core.is_impossible(from, &message) {
-            self.report_impossible(from);
+        if !self.admits(from, &message, &provenance) {
             self.order(WriterOrder::Discard(snapshot.file));
             return;
         }
         self.peers.slots.insert((from.clone(), true), reply);
         self.peers.snapshot = Some(snapshot);
-        self.core.step(from, message);
+        self.core.step_admitted(from, message, &provenance);
         self.note_leader_contact(from, None, false);
         // A repair keeps the log, so an idle leader sends no append after it.
         if !self.state.awaits_snapshot {
@@ -206,11 +192,17 @@ impl Consensus {
         } else if !is_member {
             Err(RepairRefusal::NotMember(to.clone()))
         } else {
-            self.links.snapshot(to, self.core.term(), self.memberships.index());
+            self.start_snapshot(to);
             Ok(())
         };
         // The caller may have stopped waiting.
         drop(reply.send(answer));
+    }
+
+    pub(super) fn start_snapshot(&self, to: &NodeId) {
+        let term = self.core.term();
+        let tag = self.core.tag_for(to, term, None);
+        self.links.snapshot_tagged(to, term, self.memberships.index(), Some(tag));
     }
 
     fn note_leader_contact(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
@@ -245,17 +237,17 @@ impl Consensus {
     }
 
     /// Sends a message as the response to an open request, or else over the link.
-    pub(super) fn send(&mut self, to: &NodeId, mut message: Message) {
+    pub(super) fn send(&mut self, to: &NodeId, message: Message) {
         let about_append =
             matches!(message.payload, Payload::Appended { .. } | Payload::Refused { .. });
-        if let Some(slot) = self.peers.slots.remove(&(to.clone(), about_append)) {
-            match slot.try_send(message) {
-                Ok(()) => return,
-                // The request is no longer waiting.
-                Err(error) => message = error.into_inner(),
-            }
+        let tag = self.core.tag_for(to, message.term, None);
+        let unsent = match self.peers.slots.remove(&(to.clone(), about_append)) {
+            Some(slot) => slot.fill(message, tag),
+            None => Some(message),
+        };
+        if let Some(message) = unsent {
+            self.links.send_tagged(to, message, self.memberships.index(), Some(tag));
         }
-        self.links.send(to, message, self.memberships.index());
     }
 
     /// Sends entries. If the previous append is still in flight, the core retries later.
@@ -267,7 +259,8 @@ impl Consensus {
         let recent = self.peers.recent_from(from, append.last, memory::scaled(APPEND_BYTES_MAX));
         let trusted = recent.last().map_or(self.core.durable(), |entry| entry.id.index);
         append.last = append.last.min(trusted).max(append.prev.index);
-        self.links.append(append, recent, self.memberships.index());
+        let tag = self.core.tag_for(&append.to, append.term, Some(append.prev));
+        self.links.append_tagged(append, recent, self.memberships.index(), Some(tag));
     }
 
     pub(super) fn check_peers(&mut self) {

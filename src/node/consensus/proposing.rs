@@ -15,7 +15,7 @@ use crate::node::proposals::{
     NewEntry, PendingReply, Proposal, ReplyTo, WriterRequest, own_statement,
 };
 use crate::node::requests::{Allowance, AnswerReceiver, HANDING_OVER, MemberError, ProposeError};
-use crate::raft::{EntryId, EntryKind, Index, Refusal};
+use crate::raft::{EntryId, EntryKind, Index, NO_ID, Refusal, noop_body};
 use crate::storage::Entry;
 
 /// An entry that the core has accepted but not yet listed in a `Ready`.
@@ -68,6 +68,10 @@ impl Consensus {
         match self.core.propose() {
             Err(refusal) => proposal.refuse(refused(refusal)),
             Ok(id) => {
+                if self.is_outdated(&proposal.command.work) {
+                    proposal.discard_draft();
+                }
+                self.state.pending_pages.note(id, &proposal.command.work);
                 if !matches!(proposal.command.work, Work::Pages(_)) {
                     proposal.command.stamp = self.stamp();
                 }
@@ -77,6 +81,14 @@ impl Consensus {
                 self.accept(id, body, Some(PendingReply { command, reply, staged }));
             }
         }
+    }
+
+    /// Whether `work` holds changed pages that do not fit the end of the log.
+    fn is_outdated(&mut self, work: &Work) -> bool {
+        let Work::Pages(pages) = work else { return false };
+        let disk = self.shared.writer.disk();
+        let applied = (disk.applied, disk.chain);
+        self.state.pending_pages.chain_at_end(self.core.term(), applied) != Some(pages.from)
     }
 
     /// Sends a request to the writer, which proposes its entry.
@@ -114,7 +126,10 @@ impl Consensus {
         let new = if let Some(AcceptedEntry { body, waiting, .. }) = accepted {
             NewEntry { entry: Entry { id, kind, body: body.into() }, is_own: true, waiting }
         } else {
-            let body = self.peers.arrived(id);
+            let body = self.peers.arrived(id).unwrap_or_else(|| {
+                let point = self.core.history().point_at(id.index);
+                noop_body(point.and_then(|point| point.leadership).unwrap_or(NO_ID)).into()
+            });
             if kind == EntryKind::Command
                 && let Ok(outline) = Command::outline(&body)
             {
@@ -170,6 +185,7 @@ impl Consensus {
         let text = "the disk was full when this was to be written";
         self.refuse_accepted(last.index, &ProposeError::NoRoom(text.to_owned()));
         self.peers.forget_recent(last.index);
+        self.state.pending_pages.drop_after(self.core.last().index);
         self.members_dropped();
         self.state.flags_proposed_at.take_if(|index| *index > last.index);
     }
@@ -233,7 +249,6 @@ mod tests {
     use crate::node::clocks::{self, SkewReading};
     use crate::node::cluster::membership::Membership;
     use crate::node::consensus::WorkingState;
-    use crate::node::consensus::divergence::LeaderCheck;
     use crate::node::consensus::peers::PeerTracker;
     use crate::node::consensus::reconfiguration::ChangeQueue;
     use crate::node::consensus::tracking::Memberships;
@@ -301,7 +316,7 @@ mod tests {
             transport: own,
             links: Box::new(links),
             peers: PeerTracker::default(),
-            leader_check: LeaderCheck::new(Arc::default(), Duration::ZERO, EntryId::default()),
+            changed_before_start: crate::db::lineage::TermRange::default(),
             changes: ChangeQueue::default(),
             state: WorkingState::default(),
         };
@@ -352,7 +367,8 @@ mod tests {
             Message { term: own, payload: Payload::Heartbeat { commit: 9, round: 1 } },
         ] {
             let from = "z/i".into();
-            let arrival = IncomingMessage { from, message, entries: Vec::new(), reply: None };
+            let arrival =
+                IncomingMessage { from, message, tag: None, entries: Vec::new(), reply: None };
             consensus.step(ConsensusEvent::Message(arrival));
             consensus.process_ready();
             assert!(consensus.core.is_leader() && consensus.core.last() == last, "unmoved");
@@ -360,20 +376,22 @@ mod tests {
     }
 
     #[test]
-    fn a_sole_voter_stops_leading_once_another_leader_persists() {
+    fn a_sole_voter_stops_leading_once_another_leader_lacks_its_entries() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, orders) = leader(folder.path());
         consensus.process_ready();
         log_sql(&mut consensus, &orders);
         consensus.process_ready();
-        // The check of this fixture believes a leader's second message. A successor is no better.
-        for (term, leads) in [(3, true), (3, false), (4, false)] {
+        assert!(consensus.core.is_leader());
+        // The other leader has another no-op at index 2. Its successor is no better.
+        for term in [2, 3, 4] {
+            let tag = crate::raft::HistoryTag::parse("c=2:bb:2 l=bb");
             let message = Message { term, payload: Payload::Heartbeat { commit: 9, round: 1 } };
             let from = "z/i".into();
-            let arrival = IncomingMessage { from, message, entries: Vec::new(), reply: None };
+            let arrival = IncomingMessage { from, message, tag, entries: Vec::new(), reply: None };
             consensus.step(ConsensusEvent::Message(arrival));
             consensus.on_tick();
-            assert_eq!((consensus.core.is_leader(), consensus.core.term()), (leads, 2));
+            assert_eq!((consensus.core.is_leader(), consensus.core.term()), (false, 2));
         }
     }
 
@@ -411,10 +429,15 @@ mod tests {
         let entries = vec![Head { term, content: Content::Command }];
         let payload = Payload::Append { prev, entries, commit: 2, round: 1 };
         let (reply, response) = unbounded();
-        let (from, message, reply) = ("z/i".into(), Message { term, payload }, Some(reply));
+        let (from, message, reply) = (
+            "z/i".into(),
+            Message { term, payload },
+            Some(crate::transport::ReplySlot::from_sender(reply)),
+        );
         consensus.step(ConsensusEvent::Message(IncomingMessage {
             from,
             message,
+            tag: None,
             entries: Vec::new(),
             reply,
         }));

@@ -259,6 +259,7 @@ impl Consensus {
 
     fn accept_members(&mut self, id: EntryId, mut members: Membership, why: &str) {
         members.set_upgraded(&self.own.node_id(), true);
+        members.tagging = self.tagging_voters(&members);
         self.accept(id, describe::body(&members, why), None);
         self.memberships.push(id, members, why);
         self.members_changed();
@@ -311,6 +312,7 @@ impl Consensus {
         if !members.cluster.is_empty() {
             self.transport.set_cluster(&members.cluster);
         }
+        self.core.require_tags(&members.tagging);
         self.transport.set_recovery(members.since);
         self.links.set_peers(&others);
     }

@@ -31,7 +31,7 @@ use crate::db::past;
 use crate::db::state_machine::StateMachine;
 use crate::os;
 use crate::os::fs;
-use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
+use crate::raft::{Configuration, EntryId, EntryKind, HardState, History, Index, NO_ID, Term};
 use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::{Opening, Outbox};
@@ -83,6 +83,7 @@ pub(super) struct DataDirectory {
     pub(super) body_refs: Arc<BodyRefs>,
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
+    pub(super) history: History,
     /// Detached bodies that log entries refer to.
     pub(super) named_bodies: Vec<(Index, String)>,
     /// The last stamp in the log, or 0. After a step back of the clock it is not the highest.
@@ -132,6 +133,7 @@ impl DataDirectory {
         if !machine.readers().is_unproven() {
             committed = committed.max(changed).max(held(plan.watermark.committed));
         }
+        let history = content.history(machine.standing());
         let mut opened = Self {
             lock: plan.lock,
             reserve: plan.reserve,
@@ -146,6 +148,7 @@ impl DataDirectory {
             skipped: plan.skipped,
             body_refs: Arc::new(body_refs),
             terms: content.terms,
+            history,
             named_bodies: content.bodies,
             clock: content.clock,
             memberships: content.memberships,
@@ -187,6 +190,7 @@ impl DataDirectory {
         self.log.append(&Entry { id: first, kind: EntryKind::Membership, body });
         self.log.sync().map_err(start_error)?;
         self.terms.push(first.term);
+        self.history.push(first.term, NO_ID);
         self.memberships.push((first.index, membership));
         self.identity.bind(&cluster).map_err(start_error)
     }

@@ -26,7 +26,7 @@ use crate::node::cluster::peers_file;
 use crate::node::settings::Settings;
 use crate::os;
 use crate::os::fs;
-use crate::raft::{EntryId, Index, Term};
+use crate::raft::{EntryId, Index, LogSummary, Term};
 use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::reserve::Reserve;
@@ -126,6 +126,14 @@ impl StartPlan {
     /// The last entry of the log.
     pub(in crate::node) fn last(&self) -> EntryId {
         self.stored.content.last()
+    }
+
+    pub(in crate::node) fn log_summary(&self) -> LogSummary {
+        let StoredState { log, content, .. } = &self.stored;
+        let Watermark { changed, committed, .. } = self.watermark;
+        let known = [changed, committed].into_iter().filter(|entry| scan::holds(log, *entry));
+        let committed = known.fold(self.standing().applied, EntryId::max);
+        LogSummary::new(content.history(self.standing()), committed.index)
     }
 
     /// The highest term that this node knows.

@@ -1,12 +1,14 @@
 //! Reads the whole log at startup, for its terms, memberships and detached bodies.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{SCAN_BYTES, StartError, start_error};
 use crate::command::Command;
+use crate::db::mark::Standing;
 use crate::memory;
 use crate::node::cluster::membership::Membership;
-use crate::raft::{EntryId, EntryKind, Index, Term};
+use crate::raft::{EntryId, EntryKind, History, Index, LeadershipId, NO_ID, Term, leadership_in};
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log};
 
@@ -16,6 +18,8 @@ pub(super) struct LogContent {
     /// The entry after which the log is to begin.
     pub(super) start: EntryId,
     pub(super) terms: Vec<Term>,
+    /// The id in each no-op.
+    noops: BTreeMap<Index, LeadershipId>,
     pub(super) memberships: Vec<(Index, Membership)>,
     pub(super) bodies: Vec<(Index, String)>,
     /// Entries whose body replaces the database.
@@ -63,6 +67,13 @@ impl LogContent {
         EntryId { term, index: self.start.index + self.terms.len() as u64 }
     }
 
+    /// The leaderships of this log, and the earlier ones that the database has recorded.
+    pub(super) fn history(&self, database: &Standing) -> History {
+        let leadership_at = |index| self.noops.get(&index).copied().unwrap_or(NO_ID);
+        let entries = self.terms.iter().copied().zip((self.start.index + 1..).map(leadership_at));
+        database.history().continued_by(self.start, entries)
+    }
+
     /// Finds the last entry up to `applied` that cannot be replicated because its body is gone. The
     /// body of a load counts as gone, because it has become the database.
     fn last_without_body(&self, bodies: &Bodies, applied: Index) -> Option<Index> {
@@ -74,7 +85,9 @@ impl LogContent {
 
     fn take(&mut self, entry: &Entry) -> Result<(), StartError> {
         match entry.kind {
-            EntryKind::Noop => {}
+            EntryKind::Noop => {
+                self.noops.insert(entry.id.index, leadership_in(&entry.body));
+            }
             EntryKind::Membership => {
                 let membership = Membership::decode(&entry.body).ok_or_else(|| {
                     StartError(format!(

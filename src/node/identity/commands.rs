@@ -16,6 +16,7 @@ use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
 use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
+use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
@@ -133,13 +134,17 @@ impl IdentityMonitor {
         let answers = self.ask_others(&facts);
         let own = &facts.own;
         let diverged = self.diverged_leader();
-        let ((node, address), prefix) = match &diverged {
-            Some(leader) => (rules::find_leader(&facts, &answers, leader)?, files::LOST_WRITES),
-            None => (rules::check_rejoin(&facts, &answers)?, files::BEFORE_REJOIN),
+        let (node, address) = match &diverged {
+            Some(leader) => rules::find_leader(&facts, &answers, leader)?,
+            None => rules::check_rejoin(&facts, &answers)?,
         };
+        let leader = diverged.as_ref().map(|_| self.confirm_leader(&node, &address)).transpose()?;
         // This call needs the permissions of a join, and the node still has its data.
         let admitted = caller.call(&address, "notify", &json!(MemberRequest::new(own.clone())));
         admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
+        let lost_settings = self.lost_settings(&address);
+        let loss = leader.and_then(|leader| self.describe_loss(&leader, lost_settings.as_deref()));
+        let prefix = if loss.is_some() { files::LOST_WRITES } else { files::BEFORE_REJOIN };
         let file = files::unused_path(&settings.directory, prefix)?;
         let mut warning = format!(
             "Node {} joins the cluster of node {node} and gets its data. The data here is kept as \
@@ -147,7 +152,6 @@ impl IdentityMonitor {
             own.id,
             file.display()
         );
-        let lost_settings = self.lost_settings(&address);
         warning.extend(lost_settings.iter().map(|lost| format!(" Note that {lost}.")));
         let order = RecoveryOrder::Rejoin {
             id: own.id.clone(),
@@ -155,9 +159,36 @@ impl IdentityMonitor {
             cluster: facts.membership.cluster.clone(),
             address,
             is_listed: diverged.is_some(),
+            loss,
             file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         };
         Ok(RecoveryPlan { warning, file: Some(file), lost_settings, order })
+    }
+
+    /// Asks the leader to prove that it has a majority without this node. A deposed leader, or one
+    /// whose followers have been replaced, must not make this node give up its data.
+    fn confirm_leader(&self, node: &str, address: &str) -> Result<NodeInfo, RecoveryRefusal> {
+        let question = InfoQuestion { confirm_lead: true, ..InfoQuestion::default() };
+        let leader = self.caller.ask(address, &json!(question)).filter(rules::leads);
+        leader.ok_or_else(|| RecoveryRefusal::NoLeader(node.to_owned()))
+    }
+
+    /// Says what the cluster of `leader` lacks. `None` if that is known to be no write or setting.
+    fn describe_loss(&self, leader: &NodeInfo, lost_settings: Option<&str>) -> Option<String> {
+        let history = self.shared.consensus.with_raft(|view| view.log.history.clone());
+        let (disk, last) = (self.shared.writer.disk(), history.last().index);
+        let shared = history.last_shared_with(&leader.log_summary().history);
+        let has_lost_rows = disk.changed.index > shared || disk.applied.index < last;
+        if leader.log.is_some() && !has_lost_rows && lost_settings.is_none() {
+            return None;
+        }
+        let entries = if shared > 0 {
+            format!("entries {} to {last}", shared + 1)
+        } else {
+            format!("some entries up to {last}")
+        };
+        let settings = lost_settings.map(|lost| format!(" Note that {lost}.")).unwrap_or_default();
+        Some(format!("The cluster lacks {entries} of this node's former log.{settings}"))
     }
 
     /// Says what the cluster at `address` has otherwise. Only the operator knows which is newer.
@@ -182,11 +213,10 @@ impl IdentityMonitor {
         ))
     }
 
-    /// The leader that has a majority although it lacks committed entries of this node.
+    /// The leader that lacks committed entries of this node.
     fn diverged_leader(&self) -> Option<String> {
         let divergence = self.shared.divergence.get()?;
-        (divergence.has_majority && self.shared.successor.get().is_none())
-            .then_some(divergence.leader)
+        self.shared.successor.get().is_none().then_some(divergence.leader)
     }
 
     /// Orders a rejoin if the cluster has gone on without committed entries of this node.

@@ -9,6 +9,7 @@ use super::files::Successor;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::joining::info::{InfoQuestion, LastEntry, NodeInfo};
+use crate::raft::LogSummary;
 use crate::util::injected_bug::{InjectedBug, planted};
 
 /// The answers of other nodes, each with the address that was called.
@@ -31,6 +32,7 @@ pub(in crate::node) struct NodeFacts {
     /// Empty until the node is in a cluster.
     pub(super) membership: Membership,
     pub(super) last: LastEntry,
+    pub(super) log: LogSummary,
     /// It may have lost entries, and so votes only after it has heard from all voters.
     pub(super) is_in_doubt: bool,
     pub(super) local_data: LocalData,

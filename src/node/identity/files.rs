@@ -43,6 +43,9 @@ pub(in crate::node) enum RecoveryOrder {
         /// The cluster still has the old incarnation as a member.
         #[serde(default)]
         is_listed: bool,
+        /// Describes the committed writes of this node that the cluster lacks.
+        #[serde(default)]
+        loss: Option<String>,
     },
 }
 
@@ -139,18 +142,27 @@ pub(super) fn unused_path(directory: &Path, prefix: &str) -> io::Result<PathBuf>
     paths.find(|path| !fs::is_present(path)).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 
+/// Keeps the description of a loss for `lost_writes`. The alarm does not depend on it.
+pub(super) fn note_loss(file: &Path, loss: &str) {
+    if let Err(error) = durable::replace(&file.with_extension("txt"), format!("{loss} ").as_bytes())
+    {
+        log::warn!("cannot keep the description of the lost writes: {error}");
+    }
+}
+
 /// Describes a file with writes that the cluster has lost, as long as there is one.
 pub(super) fn lost_writes(directory: &Path) -> Option<String> {
     let names = fs::read_dir(directory).ok()?.flatten();
     let names = names.filter_map(|file| file.file_name().into_string().ok());
     let name = names.filter(|it| it.starts_with(LOST_WRITES) && it.ends_with(".sqlite")).min()?;
     let file = std::path::absolute(directory.join(name)).ok()?;
+    let loss = fs::read_to_string(file.with_extension("txt")).unwrap_or_default();
     let file = file.display();
     let diff = advice!("quorlite diff {} live", file);
     let restore = advice!("quorlite restore {} --table NAME --only-missing", file);
     Some(format!(
-        "the cluster has lost acknowledged writes, which are kept in {file}. `{diff}` shows the \
-         differences, and `{restore}` brings missing rows back. A removed user or an old password \
+        "the cluster has lost acknowledged writes, which are kept in {file}. {loss}`{diff}` \
+         shows the differences, and `{restore}` brings missing rows back. A removed user or an old password \
          may work again, so check `quorlite users`. Then move the file away, which ends this alarm"
     ))
 }

@@ -17,6 +17,7 @@
 //! | `startup`, `monitor` | asking the peers and acting, before the node runs and while it runs |
 //! | `commands`, `rules` | `takeover` and `rejoin`: accepting them, and the pure checks |
 //! | `removal` | pure: whether a takeover is void, because its node had been removed |
+//! | `stalemate` | pure: why the voters that answer cannot elect a leader |
 //! | `files` | the state on disk |
 //!
 //! `joining` gets a node into the cluster once it is decided that it joins one.
@@ -29,6 +30,7 @@ mod incoming;
 pub(super) mod monitor;
 mod removal;
 mod rules;
+mod stalemate;
 pub(super) mod startup;
 #[cfg(test)]
 mod tests;

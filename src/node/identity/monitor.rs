@@ -72,6 +72,8 @@ pub(crate) struct IdentityMonitor {
     announced_takeover: Mutex<Option<String>>,
     /// The Raft address of the leader that this node ignores. An image may be older than that node.
     ignored_leader: Mutex<Option<String>>,
+    /// Why the voters cannot elect a leader, as of the last poll.
+    stalemate: Mutex<Option<String>>,
     /// The node that had called this one as its member before the start, and the time of the start.
     claimed_before: Option<(String, Instant)>,
 }
@@ -84,7 +86,8 @@ impl IdentityMonitor {
         (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<Own>),
     ) -> Self {
         let join_state = JoinState::new(settings.own_member(&identity), identity);
-        let (process, is_ordered, announced_takeover, ignored_leader) = Default::default();
+        let (process, is_ordered, announced_takeover, ignored_leader, stalemate) =
+            Default::default();
         if let Some(alarm) = files::lost_writes(&settings.directory) {
             log::error!("{alarm}");
         }
@@ -100,6 +103,7 @@ impl IdentityMonitor {
             is_ordered,
             announced_takeover,
             ignored_leader,
+            stalemate,
             claimed_before,
         }
     }
@@ -119,12 +123,14 @@ impl IdentityMonitor {
             poll_state.has_noted_claim = true;
         }
         if !self.should_ask(&facts, poll_state) || facts.membership.members.is_empty() {
+            *lock(&self.stalemate) = None;
             return;
         }
         // Nothing is lost: the node that has taken over repeats its announcement.
         *lock(&self.announced_takeover) = None;
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
         let answers = self.ask_others(&facts);
+        *lock(&self.stalemate) = facts.stalemate(&answers);
         if let Some(node) = facts.running_void_takeover(&answers) {
             *lock(&self.join_state.void_takeover) = Some((node, os::now()));
         }
@@ -151,6 +157,11 @@ impl IdentityMonitor {
             }
             _ => {}
         }
+    }
+
+    /// Says why no leader will be elected and what to do, if waiting cannot help.
+    pub(crate) fn stalemate(&self) -> Option<String> {
+        if self.shared.consensus.has_leader() { None } else { lock(&self.stalemate).clone() }
     }
 
     /// A removed box of an older release does not stop by itself.
@@ -318,6 +329,7 @@ impl IdentityMonitor {
             own: self.join_state.own().clone(),
             membership: raft.membership,
             last: (raft.last.term, raft.last.index),
+            log: raft.log,
             is_in_doubt: raft.is_in_doubt,
             local_data: self.local_data(),
             has_settings: shared.writer.cluster_state.get().has_settings(),

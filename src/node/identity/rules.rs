@@ -126,7 +126,7 @@ impl NodeFacts {
     }
 
     /// The voters whose logs this node cannot compare with its own.
-    fn silent_voters(&self, answers: &PeerAnswers) -> usize {
+    pub(super) fn silent_voters(&self, answers: &PeerAnswers) -> usize {
         let answering = self.on_same_timeline(answers).map(|info| &info.member).chain([&self.own]);
         self.membership.voters() - self.count_voters(answering)
     }
@@ -155,17 +155,20 @@ pub(super) fn check_takeover(
     if facts.membership.members.len() == 1 && !is_out {
         return Err(RecoveryRefusal::Alone);
     }
-    // A superseded node does not vote. Nor does one in doubt, while any voter is silent.
-    let all_answer = facts.silent_voters(answers) == 0;
-    let votes = |info: &&NodeInfo| !info.superseded && (all_answer || !info.in_doubt);
-    let own = (!is_out && (all_answer || !facts.is_in_doubt)).then_some(&facts.own);
-    let voting = facts.on_same_timeline(answers).filter(votes).map(|info| &info.member);
-    let voting = facts.count_voters(voting.chain(own));
     // The members may have changed since this node last heard of them.
-    if voting * 2 > facts.membership.voters() || facts.on_same_timeline(answers).any(leads) {
+    let has_leader = facts.on_same_timeline(answers).any(leads);
+    if has_leader || facts.can_elect(&facts.electors(answers, is_out)) {
         return Err(RecoveryRefusal::Majority);
     }
-    match facts.on_same_timeline(answers).max_by_key(|info| info.last) {
+    // After a fork, a newer log is no better if it lacks committed entries that this one has.
+    let committed = facts.on_same_timeline(answers).map(|info| info.log_summary().committed);
+    let mut held: Vec<_> = committed.chain([facts.log.committed]).collect();
+    held.retain(|point| !facts.log.history.lacks(*point));
+    let has_all = |info: &&NodeInfo| {
+        let history = info.log_summary().history;
+        held.iter().all(|point| !history.lacks(*point))
+    };
+    match facts.on_same_timeline(answers).filter(has_all).max_by_key(|info| info.last) {
         Some(best) if best.last > Some(facts.last) => {
             Err(RecoveryRefusal::Behind(best.member.id.clone()))
         }
@@ -180,8 +183,15 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking
     let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect();
     let others = Vec::from_iter(others).join(", ");
     let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
+    let mut members = facts.on_same_timeline(answers);
+    let forked = members.find(|info| facts.log.history.lacks(info.log_summary().committed));
     let loss = if let Some(Successor { node, .. }) = &facts.successor {
         format!("It lacks all writes that node {node} has accepted since its own takeover.")
+    } else if let Some(other) = forked {
+        let node = &other.member.id;
+        format!(
+            "It lacks writes that node {node} has committed. `quorlite rejoin` saves those there."
+        )
     } else if lacking > 0 {
         format!("It lacks at least {lacking} committed entries, and their writes are lost.")
     } else if may_split
@@ -222,7 +232,7 @@ pub(super) fn find_leader(
     Ok((member.id.clone(), member.raft_address.clone()))
 }
 
-fn leads(info: &NodeInfo) -> bool {
+pub(super) fn leads(info: &NodeInfo) -> bool {
     info.leader.as_ref() == Some(&info.member.raft_address)
 }
 

@@ -132,6 +132,7 @@ impl NodeFacts {
             own: settings.own_member(identity),
             membership: plan.membership().cloned().unwrap_or_default(),
             last: (last.term, last.index),
+            log: plan.log_summary(),
             is_in_doubt: plan.is_in_doubt(),
             local_data: plan.local_data()?,
             has_settings: plan.standing().cluster_state().has_settings(),
@@ -164,9 +165,21 @@ pub(in crate::node) fn run_recovery_order(
             files::remove_order(folder).map_err(start_error)?;
             outcome
         }
-        Some(RecoveryOrder::Rejoin { id, incarnation, cluster, address, file, is_listed }) => {
-            let outcome = export_and_clear(folder, &incarnation, &folder.join(file))?;
+        Some(RecoveryOrder::Rejoin {
+            id,
+            incarnation,
+            cluster,
+            address,
+            file,
+            is_listed,
+            loss,
+        }) => {
+            let file = folder.join(file);
+            let outcome = export_and_clear(folder, &incarnation, &file)?;
             if outcome.is_ok() {
+                if let Some(loss) = loss {
+                    files::note_loss(&file, &loss);
+                }
                 // A node that is bound to a cluster founds none, whatever its flags say.
                 let mut new = DataDirectory::open(&Settings { id: Some(id), ..settings.clone() })?;
                 if is_listed && new.identity.cluster().is_none() {

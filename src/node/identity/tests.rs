@@ -11,7 +11,7 @@ use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::info::NodeInfo;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
-use crate::raft::{Index, Term};
+use crate::raft::{EntryId, History, Index, LogSummary, Term};
 
 fn all(answers: &[NodeInfo]) -> PeerAnswers {
     answers.iter().map(|info| (info.member.raft_address.clone(), info.clone())).collect()
@@ -34,6 +34,7 @@ fn view(ids: &[&str]) -> NodeFacts {
         own,
         membership,
         last,
+        log: LogSummary::new(History::starting_at(EntryId { term: 2, index: 10 }), 0),
         local_data,
         has_settings: false,
         is_in_doubt: false,

@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 
 use super::clones;
 use super::error::{CallRefusal, CloneConflict, ClusterSeen, JoinError};
-use super::info::{LastEntry, NodeInfo};
+use super::info::{LastEntry, LogInfo, NodeInfo};
 use super::messages::{MemberAnswer, MemberRequest};
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
@@ -39,7 +39,7 @@ use crate::node::cluster::routes::PeerRoutes;
 use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::os::lock;
-use crate::raft::{Index, NodeId};
+use crate::raft::{Index, LogSummary, NodeId};
 
 /// How long an address from a `notify` call is remembered.
 const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
@@ -74,6 +74,10 @@ pub(in crate::node) trait JoinHost {
 
     /// Returns the end of this node's log, if it has one.
     fn last(&self) -> Option<LastEntry> {
+        None
+    }
+
+    fn log_summary(&self) -> Option<LogSummary> {
         None
     }
 
@@ -416,5 +420,6 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         superseded: host.is_superseded(),
         in_doubt: host.is_in_doubt(),
         upgraded: true,
+        log: host.log_summary().as_ref().map(LogInfo::new),
     })
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::cluster::membership::{Member, Takeover};
-use crate::raft::{Index, NodeId, Term};
+use crate::raft::{EntryId, History, Index, LogSummary, NodeId, Point, Term};
 
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
 pub(in crate::node) type LastEntry = (Term, Index);
@@ -29,6 +29,9 @@ pub(in crate::node) struct InfoQuestion {
     /// The id of that member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) to: Option<String>,
+    /// The called node is to answer only after a majority has confirmed that it leads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) confirm_lead: bool,
 }
 
 impl InfoQuestion {
@@ -78,9 +81,55 @@ pub(in crate::node) struct NodeInfo {
     /// It understands the cluster state. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
+    /// Releases up to 0.6.0 omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) log: Option<LogInfo>,
+}
+
+/// A [`LogSummary`] as it is sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct LogInfo {
+    leaderships: String,
+    last: LastEntry,
+    committed: String,
+    announced_index: Index,
+    announced_entry: LastEntry,
+}
+
+impl LogInfo {
+    pub(in crate::node) fn new(log: &LogSummary) -> Self {
+        let pair = |entry: EntryId| (entry.term, entry.index);
+        Self {
+            leaderships: log.history.to_string(),
+            last: pair(log.history.last()),
+            committed: log.committed.to_string(),
+            announced_index: log.announced_index,
+            announced_entry: pair(log.announced_entry),
+        }
+    }
+
+    fn summary(&self) -> Option<LogSummary> {
+        Some(LogSummary {
+            history: History::parse(&self.leaderships, entry_id(self.last))?,
+            committed: Point::parse(&self.committed)?,
+            announced_index: self.announced_index,
+            announced_entry: entry_id(self.announced_entry),
+        })
+    }
+}
+
+fn entry_id((term, index): LastEntry) -> EntryId {
+    EntryId { term, index }
 }
 
 impl NodeInfo {
+    /// Of an older release, only the end of the log is known.
+    pub(in crate::node) fn log_summary(&self) -> LogSummary {
+        self.log.as_ref().and_then(LogInfo::summary).unwrap_or_else(|| {
+            LogSummary::new(History::starting_at(entry_id(self.last.unwrap_or_default())), 0)
+        })
+    }
+
     pub(in crate::node) fn is_unused_single_node(&self) -> bool {
         self.unused && self.members == 1
     }

@@ -88,6 +88,9 @@ impl Neighbours {
     pub(crate) fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         if name == "info" {
             self.handle.monitor().note_info_call(question);
+            if super::info::InfoQuestion::from_json(question).confirm_lead {
+                self.handle.confirm_lead(POLL_SILENCE_MAX).map_err(|_| CallRefusal::NoLeader)?;
+            }
         }
         Ok(match name {
             "greet" => json!(self.answer_greet(question).unwrap_or_default()),
@@ -285,6 +288,10 @@ impl JoinHost for Neighbours {
 
     fn is_set_up(&self) -> bool {
         os::fs::is_folder(&self.handle.folder().join("setup"))
+    }
+
+    fn log_summary(&self) -> Option<crate::raft::LogSummary> {
+        Some(self.handle.inner.shared.consensus.with_raft(|view| view.log.clone()))
     }
 
     fn is_in_doubt(&self) -> bool {

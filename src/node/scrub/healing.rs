@@ -19,9 +19,6 @@ use crate::raft::Index;
 /// Time between two attempts. A peer that has the pages may be starting.
 const HEAL_EVERY: Duration = Duration::from_secs(2);
 
-/// Time for the other followers to apply an entry that this node has skipped.
-const SKIP_SETTLES: Duration = Duration::from_millis(500);
-
 /// Time after a repair that has failed. Each attempt keeps the node from applying entries.
 const REPAIR_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
@@ -88,33 +85,6 @@ impl Scrubber {
         self.handle.inner.shared.rebuild.edit().keeps_lead = rebuilds;
         if rebuilds {
             self.rebuilds.run(&self.handle);
-        }
-    }
-
-    /// Checks that the voters have skipped the same entries. If most of them were put back from
-    /// images, they use terms and indexes again, and Raft takes different logs for equal.
-    pub(super) fn check_skipped(&mut self) {
-        std::thread::sleep(SKIP_SETTLES);
-        let (cluster, shared) = (self.handle.cluster(), &self.handle.inner.shared);
-        let voters = cluster.members.values().filter(|member| member.is_voter);
-        let changed: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter).changed).collect();
-        let last = changed.iter().flatten().max().copied().unwrap_or(0);
-        let is_level = shared.wait_applied(last, HEAL_EVERY).is_ok();
-        let own = shared.writer.disk().changed.index;
-        if !is_level || own >= last || shared.damage().is_some() {
-            return;
-        }
-        let what = format!(
-            "other nodes have applied entry {last}, which does not fit the data here (were data \
-             directories put back from images?)"
-        );
-        let differs = is_outvoted(&changed, own + 1);
-        if differs {
-            let finding = Finding { page: None, table: None, what };
-            self.record_damage(&[finding], FailedChecks { differs, ..FailedChecks::default() });
-            self.schedule_healing();
-        } else {
-            log::error!("{what}: compare the nodes with `quorlite diff`, and repair the wrong one");
         }
     }
 

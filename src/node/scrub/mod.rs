@@ -136,7 +136,6 @@ impl Scrubber {
                 ScrubTask::Differs(index) => {
                     self.differs_at = Some(PageMismatch { index, was_checked: false });
                 }
-                ScrubTask::Skipped => self.check_skipped(),
                 ScrubTask::Heal => self.heal(),
                 // A disk that has damaged one page may have damaged others.
                 ScrubTask::CorruptRead => {
@@ -380,7 +379,6 @@ impl Scrubber {
                     self.differs_at = Some(PageMismatch { index, was_checked: false });
                     self.schedule_healing();
                 }
-                Ok(ScrubTask::Skipped) => self.check_skipped(),
                 Ok(ScrubTask::CorruptRead) => self.is_alarmed = true,
                 Ok(task) => {
                     self.later.push_back(task);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{SharedValue, elapsed};
 use crate::node::cluster::membership::Membership;
 use crate::os::lock;
-use crate::raft::{EntryId, Index, NodeId, Term};
+use crate::raft::{EntryId, Index, LogSummary, NodeId, Term};
 
 /// State published by the consensus thread.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +17,7 @@ pub(in crate::node) struct RaftView {
     pub(in crate::node) leader: Option<NodeId>,
     pub(in crate::node) commit: Index,
     pub(in crate::node) last: EntryId,
+    pub(in crate::node) log: LogSummary,
     /// See `raft::doubt`.
     pub(in crate::node) is_in_doubt: bool,
     pub(in crate::node) membership: Membership,

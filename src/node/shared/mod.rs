@@ -68,8 +68,6 @@ impl Default for RankQueue {
 )]
 pub(super) struct Divergence {
     pub(super) leader: String,
-    /// It has gone on leading without this node's answers.
-    pub(super) has_majority: bool,
 }
 
 /// Healed pages after which a disk counts as failing. One bad spot costs a few.

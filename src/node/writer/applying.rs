@@ -22,7 +22,7 @@ use crate::node::proposals::{NewEntry, PendingReply, ReplyTo};
 use crate::node::requests::Answer;
 use crate::os;
 use crate::os::fs::File;
-use crate::raft::{EntryId, EntryKind, Index};
+use crate::raft::{EntryId, EntryKind, Index, NO_ID, leadership_in};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 use crate::util::injected_bug::{InjectedBug, planted};
@@ -58,14 +58,12 @@ struct AppliedRun {
     outcomes: Vec<Vec<Outcome>>,
     /// The stamp of the last entry.
     stamp: Option<Stamp>,
-    /// For each entry, whether it had no effect because its draft was outdated. Empty means none.
-    void: Vec<bool>,
 }
 
 impl AppliedRun {
     /// The result of one entry.
     fn one(outcomes: Vec<Outcome>, stamp: Option<Stamp>) -> Self {
-        Self { outcomes: vec![outcomes], stamp, void: Vec::new() }
+        Self { outcomes: vec![outcomes], stamp }
     }
 }
 
@@ -194,7 +192,7 @@ impl Writer {
         let applied = self.machine.apply(&tasks)?;
         let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
         let outcomes = applied.into_iter().map(|one| one.outcomes).collect();
-        Ok(AppliedRun { outcomes, stamp, void: Vec::new() })
+        Ok(AppliedRun { outcomes, stamp })
     }
 
     /// Writes the pages that a leader's transactions changed.
@@ -208,6 +206,11 @@ impl Writer {
             let Work::Pages(pages) = &command.work else { unreachable!("they are all alike") };
             sources.push((self.changes_of(&new.entry, pages)?, pages, command.stamp, new.entry.id));
         }
+        let fitting = self.count_fitting(sources.iter().map(|(_, pages, ..)| *pages));
+        if fitting == 0 {
+            return Err(self.found_different(false));
+        }
+        sources.truncate(fitting);
         let count = self.find_room(sources.iter_mut().map(|(changes, ..)| changes).collect())?;
         sources.truncate(count);
         let mut tasks = Vec::with_capacity(sources.len());
@@ -233,15 +236,25 @@ impl Writer {
         if written == [Written::Differs] {
             return Err(self.found_different(false));
         }
-        if written.contains(&Written::Void) {
-            self.maintenance.note_skipped();
-        }
         let entries = run.iter().zip(&tasks[..written.len()]);
         self.note_size(before, entries.map(|(new, task)| (&new.entry, task.pages)));
         let stamp = tasks[..written.len()].last().map(|task| task.stamp);
         let outcomes = vec![Vec::new(); written.len()];
-        let void = written.into_iter().map(|one| one == Written::Void).collect();
-        Ok(AppliedRun { outcomes, stamp, void })
+        Ok(AppliedRun { outcomes, stamp })
+    }
+
+    /// How many of these entries continue the page chain. An entry that does not is damage, unless
+    /// its leader had no id: older releases log outdated drafts, which every node then skips.
+    fn count_fitting<'a>(&self, entries: impl ExactSizeIterator<Item = &'a Pages>) -> usize {
+        let (standing, all) = (self.machine.standing(), entries.len());
+        let mut chain = standing.chain;
+        let fitting =
+            entries.take_while(|pages| chain.replace(pages.to) == Some(pages.from)).count();
+        let may_skip = || {
+            let point = standing.history().point_at(standing.applied.index);
+            point.and_then(|point| point.leadership).is_none_or(|id| id == NO_ID)
+        };
+        if fitting < all && may_skip() { all } else { fitting }
     }
 
     pub(super) fn changes_of<'e>(
@@ -291,6 +304,8 @@ impl Writer {
                     self.checkpoints.voters_changed_at = id.index;
                 }
                 self.machine.set_membership(text);
+            } else {
+                self.machine.begin_leadership(id, leadership_in(&entry.body));
             }
             self.machine.skip(id, None);
             return Ok(AppliedRun::one(Vec::new(), None));
@@ -357,7 +372,7 @@ impl Writer {
 
     /// Removes the applied entries from `run` and responds to their callers.
     fn finish(&mut self, done: AppliedRun, run: &mut VecDeque<NewEntry>) {
-        let AppliedRun { outcomes, stamp, void } = done;
+        let AppliedRun { outcomes, stamp } = done;
         let applied = self.machine.applied();
         let standing = self.machine.standing();
         self.shared.writer.update_disk(|disk| {
@@ -372,13 +387,10 @@ impl Writer {
         }
         self.shared.catch_up(applied.index);
         let count = outcomes.len();
-        let void = void.into_iter().chain(std::iter::repeat(false));
-        for ((outcomes, mut new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void)
-        {
+        for (outcomes, mut new) in outcomes.into_iter().zip(run.drain(..count)) {
             let is_again = |waiting: &mut PendingReply| {
-                is_void
+                matches!(&waiting.reply, ReplyTo::Each(batch) if batch.is_outdated)
                     && !planted(InjectedBug::AcknowledgesVoidEntry)
-                    && matches!(waiting.reply, ReplyTo::Each(_))
             };
             let again = new.waiting.take_if(is_again);
             self.answer(new, outcomes);

@@ -75,7 +75,7 @@ impl Writer {
             };
             if let Work::Pages(pages) = &command.work {
                 if chain != Some(pages.from) {
-                    // Every node skips this entry.
+                    // This entry will not be applied.
                     continue;
                 }
                 chain = Some(pages.to);

@@ -75,13 +75,6 @@ impl Maintenance {
         }
     }
 
-    pub(super) fn note_skipped(&self) {
-        // One waiting task covers all entries.
-        if self.tasks.is_empty() {
-            self.tasks.try_send(ScrubTask::Skipped).ok();
-        }
-    }
-
     /// Asks for `task`, which may replace the database.
     pub(super) fn ask_for_repair(&mut self, task: ScrubTask) {
         if is_due(&mut self.repaired_at, REPAIR_EVERY) {

@@ -17,7 +17,7 @@ use crate::node::bodies::discard;
 use crate::node::messages::LeaderSnapshot;
 use crate::node::scrub::error::RepairError;
 use crate::os;
-use crate::raft::{EntryId, EntryKind, Index};
+use crate::raft::{EntryId, EntryKind, Index, leadership_in};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 
@@ -184,6 +184,8 @@ impl Writer {
 fn carry_over(entry: &Entry, standing: &mut Standing) {
     if entry.kind == EntryKind::Membership {
         standing.set_membership(&String::from_utf8_lossy(&entry.body));
+    } else if entry.kind == EntryKind::Noop {
+        standing.begin_leadership(entry.id, leadership_in(&entry.body));
     } else if let Some(change) = Command::state_change(&entry.body) {
         standing.change_cluster_state(change);
     } else if let Ok(Command { work: Work::Pages(pages), stamp }) = Command::decode(&entry.body)
@@ -196,4 +198,5 @@ fn carry_over(entry: &Entry, standing: &mut Standing) {
             standing.note_change(entry.id, stamp.seed);
         }
     }
+    standing.applied = entry.id;
 }

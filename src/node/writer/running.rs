@@ -4,8 +4,8 @@
 //! their response once that entry is committed and applied. The next batch does not wait for that.
 //! A request that changes the schema or many rows gets an entry of its own.
 //!
-//! A draft becomes outdated if another node leads or a database is loaded meanwhile. Its entry then
-//! changes nothing, and the requests run again.
+//! A draft becomes outdated if another node leads or a database is loaded meanwhile. The leader then
+//! logs an empty entry in its place, and the requests run again once that is applied.
 
 use std::io;
 use std::sync::Arc;
@@ -383,6 +383,7 @@ impl Writer {
             ran,
             under_way: Some(under_way),
             required_term: self.required_term,
+            is_outdated: false,
             _memory,
         });
         let allowance = Allowance::Reserve;
@@ -423,8 +424,9 @@ impl Writer {
         self.detaching.is_some()
     }
 
-    /// Requeues requests whose entry had no effect.
+    /// Requeues requests whose draft was outdated.
     pub(super) fn run_again(&mut self, runs: ExecutedBatch) {
+        self.machine.drop_draft();
         let requests = runs.ran.into_iter().map(|ran| ran.request).collect::<Vec<_>>();
         for request in &requests {
             self.shared.add_in_flight(request.bytes);

@@ -163,9 +163,8 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
         );
         check.add(FindingKind::NoMajority, "too few voters answer", fix);
     } else if facts.leader.is_none() {
-        let fix = "wait for the election: quorlite ready --wait 1m; if none comes because a box \
-                   runs from an old image, stop all but the box with the newest data, and there: \
-                   quorlite takeover";
+        let fix = "wait for the election: quorlite ready --wait 1m; if none comes, that command \
+                   says why";
         check.add(FindingKind::NoLeader, "this node knows of no leader", fix);
     } else if facts.nodes.len() == 1 {
         check = HealthCheck::new("Majority", Tone::Neutral, "one node", &detail);

@@ -1,0 +1,97 @@
+//! Explains why a majority of the voters answers and still elects no leader. It does no I/O.
+
+use std::cmp::Reverse;
+
+use super::facts::{NodeFacts, PeerAnswers};
+use crate::node::cluster::membership::Member;
+use crate::node::joining::info::NodeInfo;
+use crate::raft::{Elector, LogSummary};
+use crate::util::advice::advice;
+
+impl NodeFacts {
+    /// The voters that answer and take part in elections, including this node unless it `is_out`.
+    pub(super) fn electors<'a>(
+        &'a self,
+        answers: &'a PeerAnswers,
+        is_out: bool,
+    ) -> Vec<(&'a Member, Elector)> {
+        let others = self
+            .on_same_timeline(answers)
+            .filter(|info| !info.superseded && !self.is_outdated(info))
+            .map(|info| (&info.member, info.log_summary(), info.in_doubt));
+        let own = (!is_out).then(|| (&self.own, self.log.clone(), self.is_in_doubt));
+        // A node in doubt does not vote while any voter is silent.
+        let all_answer = self.silent_voters(answers) == 0;
+        let mut electors: Vec<(&Member, Elector)> = Vec::new();
+        for (member, log, is_in_doubt) in others.chain(own) {
+            let is_voter = self.entry_of(member).is_some_and(|listed| listed.is_voter);
+            let is_new = electors.iter().all(|(known, _)| known.id != member.id);
+            if is_voter && is_new && (all_answer || !is_in_doubt) {
+                electors.push((member, Elector { log, is_in_doubt }));
+            }
+        }
+        electors.sort_by_key(|(member, _)| &member.id);
+        electors
+    }
+
+    pub(super) fn can_elect(&self, electors: &[(&Member, Elector)]) -> bool {
+        let electors: Vec<Elector> = electors.iter().map(|(_, elector)| elector.clone()).collect();
+        electors.iter().any(|candidate| candidate.can_win(&electors, self.membership.voters()))
+    }
+
+    /// Whether a member is ignored because it runs an older release than it once did.
+    fn is_outdated(&self, info: &NodeInfo) -> bool {
+        info.log.is_none() && self.membership.tagging.contains(&info.member.node_id())
+    }
+
+    /// Says why this node will get no leader and what to do, if waiting cannot help.
+    pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
+        let electors = self.electors(answers, false);
+        let mut members = self.on_same_timeline(answers);
+        if self.successor.is_some() || self.can_elect(&electors) {
+            return None;
+        }
+        if let Some(NodeInfo { member, .. }) = members.find(|info| self.is_outdated(info)) {
+            return Some(format!(
+                "node {} runs an older release than before, as after a restore from a disk image, \
+                 so its vote does not count. Upgrade it",
+                member.id
+            ));
+        }
+        let has_leader = self.on_same_timeline(answers).any(|info| info.leader.is_some());
+        if has_leader || electors.len() * 2 <= self.membership.voters() {
+            return None;
+        }
+        let logs: Vec<&LogSummary> = electors.iter().map(|(_, elector)| &elector.log).collect();
+        let furthest =
+            logs.iter().map(|log| log.committed).max_by_key(|point| point.entry.index)?;
+        // Every node must recommend the same one, so ties go to the lowest id.
+        let (kept, _) = electors
+            .iter()
+            .filter(|(_, elector)| !elector.log.history.lacks(furthest))
+            .min_by_key(|(_, elector)| Reverse(elector.log.history.last()))?;
+        let ids: Vec<&str> = electors.iter().map(|(member, _)| member.id.as_str()).collect();
+        let rejoins: Vec<String> = electors
+            .iter()
+            .filter(|(member, _)| member.id != kept.id)
+            .map(|(member, _)| {
+                format!("`{}`", advice!("quorlite rejoin -H {}", member.http_address))
+            })
+            .collect();
+        let first_step = if self.silent_voters(answers) > 0 {
+            "Start the other voters. If they are gone for good, keep"
+        } else {
+            "Keep"
+        };
+        Some(format!(
+            "nodes {} cannot elect a leader, because their histories differ or lack committed \
+             writes. A data directory was probably restored from a disk image. {first_step} the \
+             data of node {}, which has the most committed entries, with `{}`. Then run {}, which \
+             saves the other data in a file",
+            ids.join(" and "),
+            kept.id,
+            advice!("quorlite takeover -H {}", kept.http_address),
+            rejoins.join(" and ")
+        ))
+    }
+}

@@ -1,0 +1,297 @@
+//! Keeps members with different histories from counting on each other.
+//!
+//! After a disk is restored from an image, a majority may have forgotten committed entries. The
+//! logs then fork: two members have committed different entries at the same index. No protocol can
+//! prevent that, but it must never go unnoticed. So every message carries a [`HistoryTag`], and
+//! [`Core::admit`] applies these rules before the core handles the message:
+//!
+//! 1. A vote or an acknowledgement counts only if this node's log contains the sender's last
+//!    committed entry. This costs a healthy cluster nothing, because a rightful leader has all
+//!    committed entries.
+//! 2. A node ignores a leader that lacks one of its committed entries, and records a [`Fork`]. The
+//!    driver then saves the node's data and rejoins. Until then the node can still win an election
+//!    among the members that share its history.
+//! 3. A node that sees two leaderships in one term moves to the next term, which deposes both.
+//!
+//! Releases up to 0.6.0 send no tags, so their entries are matched by term alone. The log records
+//! when all voters have sent tags. If one of them then sends none, it is ignored, because it has
+//! probably come back with an old disk image, which is exactly when terms cannot be trusted.
+
+use std::collections::BTreeSet;
+
+use super::core::{Core, Role};
+use super::flaw::{RaftBug, planted};
+use super::fork_state::Fork;
+use super::history::{History, LeadershipId, Point};
+use super::message::{Message, Payload};
+use super::provenance::{HistoryTag, Provenance};
+use super::types::{EntryId, Index, NodeId, Term};
+use super::validation::is_in_order;
+
+impl Core {
+    /// Gives a new core the leadership ids of its log. Without this call they count as unknown.
+    pub(crate) fn recall_history(&mut self, history: History, applied_before_start: Index) {
+        assert_eq!(history.last(), self.log.last(), "the history belongs to this log");
+        let last = history.point_at(history.last().index);
+        self.forks.leadership =
+            last.filter(|last| last.entry.term == self.term()).and_then(|last| last.leadership);
+        self.forks.applied_before_start = applied_before_start;
+        self.log.set_history(history);
+    }
+
+    /// Sets the id for the next election that this node wins. It must be a fresh random number.
+    pub(crate) fn set_next_leadership(&mut self, id: LeadershipId) {
+        self.forks.next_leadership = id;
+    }
+
+    /// Sets the members that the log records as sending tags.
+    pub(crate) fn require_tags(&mut self, members: &BTreeSet<NodeId>) {
+        self.forks.tagging.clone_from(members);
+    }
+
+    /// Whether the last message of `peer` had a tag; `None` if there was no message.
+    pub(crate) fn sends_tags(&self, peer: &NodeId) -> Option<bool> {
+        self.forks.reported.get(peer).map(Option::is_some)
+    }
+
+    /// Whether `peer` is ignored because it has stopped sending tags.
+    pub(crate) fn is_outdated(&self, peer: &NodeId) -> bool {
+        self.forks.tagging.contains(peer) && self.sends_tags(peer) == Some(false)
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        self.log.history()
+    }
+
+    /// The last entry that this node may have applied.
+    pub(crate) fn committed_point(&self) -> Point {
+        // The driver applies up to `released` after a sync, before the core hears of that sync.
+        let known = self.commit.max(self.released).max(self.forks.applied_before_start);
+        let index = known.clamp(self.log.start().index, self.log.last().index);
+        self.history().point_at(index).expect("the history covers the log")
+    }
+
+    pub(crate) fn fork(&self) -> Option<&Fork> {
+        self.forks.fork.as_ref()
+    }
+
+    /// The tag for a message of `term`. `prev` is the entry before those of an append.
+    pub(crate) fn tag_for(&self, to: &NodeId, term: Term, prev: Option<EntryId>) -> HistoryTag {
+        let reported = self.forks.reported.get(to).copied().flatten();
+        HistoryTag {
+            committed: self.committed_point(),
+            leadership: if term == self.term() { self.forks.leadership } else { None },
+            prev: prev.and_then(|prev| self.history().point_at(prev.index)?.leadership),
+            lacks: reported.filter(|point| self.is_leader() && self.history().lacks(*point)),
+        }
+    }
+
+    /// Applies the rules of this module. Returns false if the message must be dropped.
+    pub(crate) fn admit(
+        &mut self,
+        from: &NodeId,
+        message: &Message,
+        provenance: &Provenance,
+    ) -> bool {
+        let tag = provenance.tag;
+        if self.configuration().contains(from) {
+            self.note_report(from, tag);
+        }
+        match message.payload {
+            _ if tag.is_none() && self.forks.tagging.contains(from) => false,
+            // The core answers with its term, which deposes a stale leader or candidate.
+            _ if message.term < self.term() => true,
+            Payload::PreVote { .. } | Payload::Vote { .. } | Payload::TimeoutNow => true,
+            Payload::Heartbeat { .. } | Payload::Append { .. } | Payload::Snapshot { .. } => {
+                self.admit_leader(from, message, provenance)
+            }
+            Payload::PreVoteReply { granted: true } => self.shares_history(tag),
+            // Any other reply from a later term only makes this node step down.
+            _ if message.term > self.term() => true,
+            Payload::PreVoteReply { .. } | Payload::VoteReply { .. } => self.shares_history(tag),
+            // A delayed reply may answer what this node sent in the same term before a restore.
+            Payload::HeartbeatReply { .. } | Payload::Appended { .. } | Payload::Refused { .. } => {
+                self.shares_history(tag)
+                    && (tag.is_none_or(|tag| tag.leadership == self.forks.leadership)
+                        || planted(RaftBug::MatchesByTerm))
+            }
+        }
+    }
+
+    fn note_report(&mut self, from: &NodeId, tag: Option<HistoryTag>) {
+        let committed = tag.map(|tag| tag.committed);
+        if let Some(known) = self.forks.reported.get_mut(from) {
+            *known = committed;
+            return;
+        }
+        let members = self.configurations.latest();
+        self.forks.reported.retain(|id, _| members.contains(id));
+        self.forks.reported.insert(from.clone(), committed);
+    }
+
+    fn shares_history(&self, tag: Option<HistoryTag>) -> bool {
+        tag.is_none_or(|tag| !self.history().lacks(tag.committed))
+            || planted(RaftBug::CountsForkedMembers)
+    }
+
+    fn names_other_leadership(&self, tag: Option<HistoryTag>) -> bool {
+        let ids = self.forks.leadership.zip(tag.and_then(|tag| tag.leadership));
+        ids.is_some_and(|(known, named)| known != named) && !planted(RaftBug::MatchesByTerm)
+    }
+
+    fn admit_leader(&mut self, from: &NodeId, message: &Message, provenance: &Provenance) -> bool {
+        let is_known_fork = self.fork().is_some_and(|fork| {
+            (&fork.leader, fork.term, fork.leadership)
+                == (from, message.term, provenance.leadership())
+        });
+        if is_known_fork || self.shows_fork(message, provenance) {
+            self.reject_leader(from, message.term, provenance);
+            if provenance.tag.is_some() {
+                // The answer's tag tells the leader to stop sending entries. A leader of an older
+                // release would count any answer as a sign of support.
+                self.answer_stale(from, &message.payload);
+            }
+            return false;
+        }
+        if message.term == self.term() && self.names_other_leadership(provenance.tag) {
+            // The message is stale from now on, so the core answers it with the new term.
+            self.become_follower(message.term + 1, None);
+        }
+        true
+    }
+
+    /// Whether a leader's message shows that its log lacks a committed entry of this node.
+    fn shows_fork(&self, message: &Message, provenance: &Provenance) -> bool {
+        let (own, committed) = (self.history(), self.committed_point());
+        let is_committed = |point: Point| point.entry.index <= committed.entry.index;
+        let conflicts = |point: Point| is_committed(point) && own.lacks(point);
+        let is_held = |point: Point| is_committed(point) && own.contains(point) == Some(true);
+        let shown_by_tag = provenance
+            .tag
+            .is_some_and(|tag| conflicts(tag.committed) || tag.lacks.is_some_and(is_held));
+        shown_by_tag
+            || match &message.payload {
+                Payload::Append { prev, entries, .. }
+                    if prev.index <= committed.entry.index
+                        && is_in_order(*prev, entries, message.term) =>
+                {
+                    conflicts(provenance.prev_point(*prev))
+                        || provenance.points(*prev, entries).into_iter().any(conflicts)
+                }
+                Payload::Snapshot { last, .. } => {
+                    let theirs = provenance.snapshot_history(*last);
+                    theirs.point_at(last.index).is_some_and(conflicts)
+                        || (last.index > committed.entry.index && theirs.lacks(committed))
+                }
+                _ => false,
+            }
+    }
+
+    /// Records that the leader of `term` lacks a committed entry, and stops following it.
+    pub(crate) fn reject_leader(&mut self, leader: &NodeId, term: Term, provenance: &Provenance) {
+        let fork = Fork { leader: leader.clone(), term, leadership: provenance.leadership() };
+        if self.fork() != Some(&fork) {
+            self.forget_announced_commit();
+            self.forks.fork = Some(fork);
+        }
+        if self.leader() == Some(leader) {
+            self.role = Role::Follower { leader: None };
+        }
+        // A sole voter needs no acknowledgements, so it would go on as a second leader.
+        if provenance.tag.is_some() && self.configuration().is_only_voter(&self.id) {
+            self.set_removed(true);
+        }
+    }
+
+    /// Notes the leadership of a leader's message that the core has accepted.
+    pub(super) fn note_leadership(&mut self, provenance: &Provenance) {
+        self.forks.leadership.get_or_insert(provenance.leadership());
+    }
+
+    /// Forgets the fork, because the current leader has all committed entries of this node.
+    pub(super) fn end_fork(&mut self) {
+        self.forks.fork = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Configuration, Content, HardState, Head, Start};
+    use super::*;
+
+    /// Voter `a` of three in term 3. Leadership `aa` has made entries 2 to 4, and 3 is committed.
+    fn member() -> Core {
+        let mut core = Core::new(Start {
+            id: "a".to_owned(),
+            hard_state: HardState { term: 3, vote: None },
+            log_start: EntryId::default(),
+            terms: vec![1, 3, 3, 3],
+            commit: 3,
+            configurations: vec![(0, Configuration::new(["a", "b", "c"].map(str::to_owned), []))],
+            election_ticks: 4,
+            heartbeat_ticks: 1,
+            seed: 0,
+        });
+        core.recall_history(History::parse("0::0,1:0:1,3:aa:2", core.last()).unwrap(), 0);
+        core
+    }
+
+    /// Delivers a message of node `b`, and returns whether it was admitted.
+    fn deliver(core: &mut Core, term: Term, payload: Payload, tag: &str) -> bool {
+        let (from, message) = ("b".to_owned(), Message { term, payload });
+        let provenance = Provenance { tag: HistoryTag::parse(tag), ..Provenance::default() };
+        let is_admitted = core.admit(&from, &message, &provenance);
+        if is_admitted {
+            core.step_admitted(&from, message, &provenance);
+        }
+        is_admitted
+    }
+
+    fn append(term: Term, index: Index) -> Payload {
+        let entries = vec![Head { term, content: Content::Command }];
+        Payload::Append { prev: EntryId { term, index }, entries, commit: 0, round: 0 }
+    }
+
+    const HEARTBEAT: Payload = Payload::Heartbeat { commit: 0, round: 0 };
+
+    #[test]
+    fn a_leader_that_lacks_a_committed_entry_is_ignored() {
+        for (payload, tag, is_fork) in [
+            (append(3, 3), "c=1:0:1 l=cc p=aa", false),
+            (append(3, 3), "c=1:0:1 l=cc p=bb", true),
+            (append(3, 4), "c=1:0:1 l=cc p=bb", false),
+            (append(3, 3), "", false),
+            (append(2, 3), "", true),
+            (HEARTBEAT, "c=3:bb:2 l=cc", true),
+            (HEARTBEAT, "c=4:cc:9 l=cc", false),
+            (HEARTBEAT, "c=4:cc:9 l=cc x=3:aa:3", true),
+            (HEARTBEAT, "c=4:cc:9 l=cc x=3:aa:4", false),
+            (HEARTBEAT, "c=4:cc:9 l=cc x=3:bb:3", false),
+        ] {
+            let mut core = member();
+            assert_eq!(deliver(&mut core, 4, payload, tag), !is_fork, "{tag}");
+            assert_eq!((core.fork().is_some(), core.term() == 3), (is_fork, is_fork), "{tag}");
+        }
+    }
+
+    #[test]
+    fn a_second_leadership_ends_its_term() {
+        let mut core = member();
+        deliver(&mut core, 3, HEARTBEAT, "c=1:0:1 l=bb");
+        assert_eq!((core.term(), core.leader(), core.fork()), (4, None, None));
+    }
+
+    #[test]
+    fn a_voter_that_has_stopped_sending_tags_is_ignored_until_it_sends_them_again() {
+        let (mut core, peer) = (member(), "b".to_owned());
+        core.require_tags(&[peer.clone()].into());
+        assert!(!deliver(&mut core, 4, HEARTBEAT, "") && core.is_outdated(&peer));
+        assert!(deliver(&mut core, 4, HEARTBEAT, "c=1:0:1 l=cc") && !core.is_outdated(&peer));
+    }
+
+    #[test]
+    fn a_tag_may_grow_in_later_releases() {
+        let text = "c=3::7 l=aa p=0 x=2:bb:5";
+        assert_eq!(HistoryTag::parse(&format!("new {text} y=1")).unwrap().to_string(), text);
+    }
+}

@@ -1,0 +1,67 @@
+//! Predicts whether a set of voters can elect a leader.
+//!
+//! In a healthy cluster any majority can. After a disk was restored from an image, a majority may
+//! refuse each other's votes for good. `/readyz`, `doctor` and `takeover` use this prediction to
+//! tell that from an election that is merely slow. It must follow the rules in `election`, `doubt`
+//! and `forks`, and the simulation checks that it does.
+
+use super::core::Core;
+use super::history::{History, Point};
+use super::types::{EntryId, Index};
+
+/// The facts about a node's log that decide its votes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogSummary {
+    pub(crate) history: History,
+    pub(crate) committed: Point,
+    /// The highest commit index that a leader has announced to the node.
+    pub(crate) announced_index: Index,
+    /// The last announced commit whose term is known too.
+    pub(crate) announced_entry: EntryId,
+}
+
+impl LogSummary {
+    /// The summary of a node that has heard from no leader since it started.
+    pub(crate) fn new(history: History, committed: Index) -> Self {
+        let committed = history.point_at(committed).unwrap_or_default();
+        Self { history, committed, ..Self::default() }
+    }
+
+    /// Whether this node would vote for `candidate`, and the candidate would count the vote.
+    fn supports(&self, candidate: &Self) -> bool {
+        let last = candidate.history.last();
+        last >= self.history.last().max(self.announced_entry)
+            && last.index >= self.announced_index
+            && !candidate.history.lacks(self.committed)
+    }
+}
+
+/// A voter that takes part in elections.
+#[derive(Clone, Debug)]
+pub(crate) struct Elector {
+    pub(crate) log: LogSummary,
+    pub(crate) is_in_doubt: bool,
+}
+
+impl Elector {
+    /// Whether this one of `electors` can get the votes of a majority of all `voters`.
+    pub(crate) fn can_win(&self, electors: &[Self], voters: usize) -> bool {
+        let last = self.log.history.last();
+        let is_newest = electors.iter().all(|other| other.log.history.last() <= last);
+        let votes =
+            |voter: &Self| voter.log.supports(&self.log) && (is_newest || !voter.is_in_doubt);
+        votes(self) && electors.iter().filter(|voter| votes(voter)).count() * 2 > voters
+    }
+}
+
+impl Core {
+    pub(crate) fn log_summary(&self) -> LogSummary {
+        let (announced_index, announced_entry) = self.announced_commit();
+        LogSummary {
+            history: self.history().clone(),
+            committed: self.committed_point(),
+            announced_index,
+            announced_entry,
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! Members that are restored from disk images end with identical databases, or report the fork.
+//!
+//! `IMAGE_RESTORES` and `CLUSTER_SEED` choose the length and the course of the randomized test.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::client::program::{RunOutput, quorlite_alone};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::links::Rule;
+use crate::support::golden::say;
+use crate::support::{Random, environment_number, eventually};
+
+const NAMES: &str = "SELECT name FROM t";
+
+type Names = BTreeSet<String>;
+
+fn names<const N: usize>(names: [&str; N]) -> Names {
+    names.map(str::to_owned).into()
+}
+
+fn start(plan: Plan) -> Cluster {
+    let mut cluster = Cluster::start(plan).expect("proxies need no rights");
+    let sql = "CREATE TABLE IF NOT EXISTS t (name TEXT PRIMARY KEY)";
+    eventually("there is a table", CONVERGE_MAX, || cluster.try_write(1, sql).then_some(()));
+    cluster.converge(CONVERGE_MAX);
+    cluster
+}
+
+fn quorlite(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
+    let address = cluster.node(number).http.to_string();
+    quorlite_alone(cluster.scratch(), &[&["-H", &address], words].concat()).run()
+}
+
+fn try_insert(cluster: &Cluster, number: usize, name: &str) -> bool {
+    cluster.try_write(number, &format!("INSERT OR IGNORE INTO t VALUES ('{name}')"))
+}
+
+/// Inserts a row, and waits until these nodes have applied it.
+fn insert(cluster: &Cluster, numbers: &[usize], name: &str) {
+    eventually(name, CONVERGE_MAX, || try_insert(cluster, numbers[0], name).then_some(()));
+    // A node shows a row just before it records that the row is committed.
+    eventually("a later write", CONVERGE_MAX, || {
+        cluster.try_write(numbers[0], "PRAGMA user_version = 1").then_some(())
+    });
+    for &number in numbers {
+        eventually(name, CONVERGE_MAX, || names_on(cluster, number).contains(name).then_some(()));
+    }
+}
+
+/// Empty while the node does not answer.
+fn names_on(cluster: &Cluster, number: usize) -> Names {
+    let answer = cluster.node(number).ask("/db/query?level=none&q=SELECT+name+FROM+t");
+    let rows = answer["results"][0]["values"].as_array().into_iter().flatten();
+    rows.map(|row| row[0].as_str().unwrap().to_owned()).collect()
+}
+
+fn names_in(file: &Path) -> Names {
+    let connection = rusqlite::Connection::open(file).unwrap();
+    let mut query = connection.prepare(NAMES).unwrap();
+    query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+/// The node stays down.
+fn take_image(cluster: &mut Cluster, number: usize, name: &str) -> PathBuf {
+    cluster.kill9(number);
+    let image = cluster.scratch().join(format!("image-{number}-{name}"));
+    copy(cluster.node(number).directory(), &image);
+    image
+}
+
+/// The node stays down.
+fn restore_image(cluster: &mut Cluster, number: usize, image: &Path) {
+    cluster.kill9(number);
+    cluster.node_mut(number).wipe();
+    copy(image, cluster.node(number).directory());
+}
+
+fn await_names(cluster: &mut Cluster, expected: &Names) {
+    for number in 1..=3 {
+        eventually("the node has the cluster's rows", CONVERGE_MAX, || {
+            (names_on(cluster, number) == *expected).then_some(())
+        });
+    }
+    cluster.converge(CONVERGE_MAX);
+}
+
+fn why_not_ready(cluster: &Cluster, number: usize) -> String {
+    let reply = cluster.node(number).try_request("GET", "/readyz", b"");
+    reply.map_or_else(|error| error.to_string(), |reply| reply.text())
+}
+
+/// Runs the commands in a message about a stalemate, in their order.
+fn follow_advice(cluster: &Cluster, message: &str) {
+    for command in message.split('`').filter_map(|text| text.strip_prefix("quorlite ")) {
+        let mut words: Vec<&str> = command.split(' ').collect();
+        if words[0] == "takeover" {
+            words.push("--yes");
+        }
+        let ran = quorlite_alone(cluster.scratch(), &words).run();
+        assert_eq!(ran.status, Some(0), "{command}: {ran:?}");
+    }
+}
+
+/// Nodes 1 and 2 commit `paid`. Node 2 then goes back to an image, and commits `new` with node 3,
+/// which has missed `paid`. Node 1 is down in the end.
+fn fork(cluster: &mut Cluster, before_the_loss: impl FnOnce(&Cluster)) {
+    let image = take_image(cluster, 2, "old");
+    cluster.spawn(2);
+    cluster.converge(CONVERGE_MAX);
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    (1..=2).for_each(|number| cluster.spawn(number));
+    insert(cluster, &[1, 2], "paid");
+    before_the_loss(cluster);
+    cluster.kill9(1);
+    restore_image(cluster, 2, &image);
+    (2..=3).for_each(|number| cluster.spawn(number));
+    insert(cluster, &[2, 3], "new");
+}
+
+#[test]
+fn a_term_that_is_used_twice_is_noticed_and_the_lost_writes_are_reported() {
+    let mut cluster = start(Plan::default());
+    fork(&mut cluster, |cluster| {
+        let ran = quorlite(cluster, 1, &["settings", "set", "past-keep", "3d"]);
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+    });
+    cluster.spawn(1);
+    await_names(&mut cluster, &names(["new"]));
+    let file = cluster.node(1).directory().join("lost-writes-1.sqlite");
+    assert_eq!(names_in(&file), names(["paid"]));
+    let doctor = quorlite(&cluster, 2, &["doctor"]);
+    let report = doctor.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert_ne!(doctor.status, Some(0));
+    for words in ["lost-writes-1.sqlite", "lacks entries", "past-keep"] {
+        assert!(report.contains(words), "{words}: {report}");
+    }
+}
+
+#[test]
+fn forked_members_explain_their_stalemate_and_the_advice_works() {
+    let mut cluster = start(Plan::default());
+    fork(&mut cluster, |_| ());
+    cluster.kill9(2);
+    cluster.spawn(1);
+    let [message, other] = [1, 3].map(|number| {
+        eventually("it explains why there is no leader", CONVERGE_MAX, || {
+            Some(why_not_ready(&cluster, number)).filter(|text| text.contains("cannot elect"))
+        })
+    });
+    assert_eq!(message, other, "both nodes give the same advice");
+    assert!(quorlite(&cluster, 1, &["doctor"]).stdout.contains("takeover -H"));
+    follow_advice(&cluster, &message);
+    let live = names_on(&cluster, 1);
+    cluster.converge(CONVERGE_MAX);
+    let saved = [1, 3].map(|number| saved_names(&cluster, number));
+    let all: Names = saved.into_iter().flatten().chain(live.clone()).collect();
+    assert_eq!((live.len(), all), (1, names(["new", "paid"])));
+}
+
+#[test]
+fn a_fork_without_lost_writes_raises_no_alarm() {
+    let mut cluster = start(Plan::default());
+    let image = take_image(&mut cluster, 2, "old");
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    (1..=2).for_each(|number| cluster.spawn(number));
+    eventually("node 1 has applied a new no-op", CONVERGE_MAX, || {
+        (cluster.node(1).try_request("GET", "/readyz?sync", b"").ok()?.status() == 200)
+            .then_some(())
+    });
+    cluster.node_mut(1).terminate();
+    restore_image(&mut cluster, 2, &image);
+    (2..=3).for_each(|number| cluster.spawn(number));
+    insert(&cluster, &[2, 3], "new");
+    cluster.spawn(1);
+    await_names(&mut cluster, &names(["new"]));
+    assert!(cluster.node(1).directory().join("before-rejoin-1.sqlite").exists());
+    assert_eq!(cluster.node(1).ask("/status").to_string().find("lost-writes"), None);
+}
+
+/// Removes the files in which a node has saved its data, and returns their rows.
+fn saved_names(cluster: &Cluster, number: usize) -> Names {
+    let mut saved = Names::new();
+    for prefix in ["lost-writes", "before-rejoin"] {
+        for count in 1..4 {
+            let file = cluster.node(number).directory().join(format!("{prefix}-{count}.sqlite"));
+            if file.exists() {
+                saved.extend(names_in(&file));
+                fs::remove_file(file).unwrap();
+            }
+        }
+    }
+    saved
+}
+
+struct ImageTrial {
+    cluster: Cluster,
+    random: Random,
+    /// The images of each node's present data directory.
+    images: BTreeMap<usize, Vec<PathBuf>>,
+    written: u64,
+    outcomes: BTreeMap<&'static str, u64>,
+}
+
+impl ImageTrial {
+    fn some_nodes(&mut self) -> Vec<usize> {
+        let bits = 1 + self.random.below(7);
+        (1..=3).filter(|number| bits >> (number - 1) & 1 == 1).collect()
+    }
+
+    fn next_name(&mut self) -> String {
+        self.written += 1;
+        self.written.to_string()
+    }
+
+    fn round(&mut self) {
+        for number in 1..=3 {
+            if !self.images.contains_key(&number) || self.random.below(3) == 0 {
+                let name = self.next_name();
+                let image = take_image(&mut self.cluster, number, &name);
+                self.images.entry(number).or_default().push(image);
+                self.cluster.spawn(number);
+            }
+        }
+        self.cluster.converge(CONVERGE_MAX);
+        // Often one node misses the next write, because it is cut off but keeps running.
+        let absent = usize::try_from(self.random.below(4)).unwrap();
+        let present: Vec<usize> = (1..=3).filter(|number| *number != absent).collect();
+        if absent > 0 {
+            self.isolate(absent);
+        }
+        let name = self.next_name();
+        insert(&self.cluster, &present, &name);
+        let restored = self.some_nodes();
+        let survivors = (1..=3).filter(|number| !restored.contains(number));
+        let must_survive: Names = survivors.flat_map(|at| names_on(&self.cluster, at)).collect();
+        for number in 1..=3 {
+            if restored.contains(&number) {
+                let images = &self.images[&number];
+                let image = usize::try_from(self.random.below(images.len() as u64)).unwrap();
+                restore_image(&mut self.cluster, number, &images[image]);
+            } else if number != absent && self.random.below(4) > 0 {
+                self.cluster.kill9(number);
+            }
+        }
+        self.cluster.heal_network();
+        restored.iter().for_each(|number| self.cluster.spawn(*number));
+        let (name, until) = (self.next_name(), Instant::now() + Duration::from_secs(4));
+        while !try_insert(&self.cluster, restored[0], &name) && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        self.cluster.heal();
+        self.settle(&must_survive);
+    }
+
+    fn isolate(&self, number: usize) {
+        for other in self.cluster.others(number) {
+            self.cluster.links().set(number, other, Rule { is_cut: true, ..Rule::default() });
+            self.cluster.links().set(other, number, Rule { is_cut: true, ..Rule::default() });
+        }
+    }
+
+    /// Waits until the databases are identical, and checks that no surviving row is gone.
+    fn settle(&mut self, must_survive: &Names) {
+        let (mut outcome, name) = ("identical", self.next_name());
+        eventually("all nodes take a write", CONVERGE_MAX, || {
+            let mut messages = (1..=3).map(|number| why_not_ready(&self.cluster, number));
+            let is_final = |text: &String| text.contains("cannot elect") && !text.contains("Start");
+            if let Some(message) = messages.find(is_final) {
+                outcome = "stalemate, advice followed";
+                follow_advice(&self.cluster, &message);
+            }
+            let has_it = |number| names_on(&self.cluster, number).contains(&name);
+            (try_insert(&self.cluster, 1, &name) && (1..=3).all(has_it)).then_some(())
+        });
+        self.cluster.converge(CONVERGE_MAX);
+        let mut all = names_on(&self.cluster, 1);
+        let is_alarmed = (1..=3).any(|number| {
+            self.cluster.node(number).ask("/status").to_string().contains("lost-wri")
+        });
+        assert!(
+            all.is_superset(must_survive) || is_alarmed || outcome != "identical",
+            "silent loss"
+        );
+        for number in 1..=3 {
+            let saved = saved_names(&self.cluster, number);
+            if !saved.is_empty() {
+                // The node has a new identity, and after a takeover all have a new timeline.
+                self.images.clear();
+                if outcome == "identical" {
+                    outcome = "fork reported";
+                }
+            }
+            all.extend(saved);
+        }
+        assert!(all.is_superset(must_survive), "{:?} are gone", must_survive.difference(&all));
+        *self.outcomes.entry(outcome).or_default() += 1;
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn random_image_restores_end_with_identical_databases_or_a_reported_fork() {
+    let seed = environment_number("CLUSTER_SEED", 1);
+    let cluster = start(Plan { seed, ..Plan::default() });
+    insert(&cluster, &[1, 2, 3], "first");
+    let (random, images, outcomes) = (Random(seed), BTreeMap::new(), BTreeMap::new());
+    let mut trial = ImageTrial { cluster, random, images, written: 0, outcomes };
+    for _ in 0..environment_number("IMAGE_RESTORES", 5) {
+        trial.round();
+    }
+    say(&format!("seed {seed}: {:?}", trial.outcomes));
+}
