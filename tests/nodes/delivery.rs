@@ -126,13 +126,8 @@ impl World {
                 let crate::raft::Append { term, prev, commit, round, .. } = append;
                 let payload = Payload::Append { prev, entries: heads, commit, round };
                 let (sender, answer) = ReplySlot::open();
-                inbox.deliver_tagged(
-                    from.id.clone(),
-                    Message { term, payload },
-                    entries,
-                    tag,
-                    sender,
-                );
+                let message = Message { term, payload };
+                inbox.deliver_tagged(from.id.clone(), message, entries, tag, sender);
                 let until = now + APPEND_MAX;
                 running.waiting_peers.push(WaitingPeer {
                     who: from,

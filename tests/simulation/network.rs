@@ -10,6 +10,7 @@ use super::machine::{Entry, Machine};
 use super::world::{Event, World};
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all packets are messages")]
 pub(super) enum Packet {
     Message(Envelope),
     Body(u64),
