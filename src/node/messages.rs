@@ -207,7 +207,11 @@ pub(super) enum ScrubTask {
     /// A read has met a damaged page.
     CorruptRead,
     /// The entry with this index was made from other pages than this node has.
-    Differs(Index),
+    Differs {
+        index: Index,
+        /// It continues another series of writes, so this node may have writes of its own.
+        is_forked: bool,
+    },
     /// Try to get rid of known damage.
     Heal,
     /// Check whether the local data matches a majority.

@@ -197,6 +197,12 @@ impl History {
         run_ends.chain([end]).filter(is_shared).max().unwrap_or(0)
     }
 
+    /// Whether the entries after `index` are only the no-ops that begin leaderships.
+    pub(crate) fn has_only_noops_after(&self, index: Index) -> bool {
+        let later_runs = self.runs.len() - self.runs_up_to(index);
+        self.point_at(index).is_some() && later_runs as u64 == self.last - index
+    }
+
     fn runs_up_to(&self, index: Index) -> usize {
         self.runs.partition_point(|run| run.entry.index <= index)
     }
@@ -212,6 +218,13 @@ impl fmt::Display for History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn elections_are_told_from_other_entries() {
+        let history = History::parse("1:a:1,2:b:4,3:c:5", EntryId { term: 3, index: 5 }).unwrap();
+        let found = [0, 2, 3, 4, 5].map(|index| history.has_only_noops_after(index));
+        assert_eq!(found, [false, false, true, true, true]);
+    }
 
     fn history(text: &str, term: Term, index: Index) -> History {
         History::parse(text, EntryId { term, index }).unwrap()

@@ -27,6 +27,11 @@ impl LogSummary {
         Self { history, committed, ..Self::default() }
     }
 
+    /// Whether each log lacks a committed entry of the other, so that neither is merely behind.
+    pub(crate) fn has_forked_from(&self, other: &Self) -> bool {
+        self.history.lacks(other.committed) && other.history.lacks(self.committed)
+    }
+
     /// Whether this node would vote for `candidate`, and the candidate would count the vote.
     fn supports(&self, candidate: &Self) -> bool {
         let last = candidate.history.last();

@@ -65,6 +65,19 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
+/// Like [`replace`], for contents that may not fit into memory.
+pub(crate) fn replace_from(path: &Path, contents: &mut dyn io::Read) -> io::Result<()> {
+    let temporary = TemporaryPath::new(temporary_path(path));
+    let written = File::create(&*temporary).and_then(|mut file| {
+        stats::add_blocks(Stat::WrittenOther, 0, io::copy(contents, &mut file)?);
+        file.sync_all()
+    });
+    written.map_err(|error| at(&temporary, &error))?;
+    rename(&temporary, path)?;
+    temporary.keep();
+    Ok(())
+}
+
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(bytes)?;

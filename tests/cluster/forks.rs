@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use quorlite::db::mark::Mark;
+
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
@@ -109,16 +111,15 @@ fn follow_advice(cluster: &Cluster, message: &str) {
     }
 }
 
-/// Nodes 1 and 2 commit `paid`. Node 2 then goes back to an image, and commits `new` with node 3,
-/// which has missed `paid`. Node 1 is down in the end.
-fn fork(cluster: &mut Cluster, before_the_loss: impl FnOnce(&Cluster)) {
+/// Nodes 1 and 2 commit `lost_changes`. Node 2 then goes back to an image, and commits `new` with
+/// node 3, which has missed them. Node 1 is down in the end.
+fn fork(cluster: &mut Cluster, lost_changes: impl FnOnce(&Cluster)) {
     let image = take_image(cluster, 2, "old");
     cluster.spawn(2);
     cluster.converge(CONVERGE_MAX);
     (1..=3).for_each(|number| _ = cluster.kill9(number));
     (1..=2).for_each(|number| cluster.spawn(number));
-    insert(cluster, &[1, 2], "paid");
-    before_the_loss(cluster);
+    lost_changes(cluster);
     cluster.kill9(1);
     restore_image(cluster, 2, &image);
     (2..=3).for_each(|number| cluster.spawn(number));
@@ -129,6 +130,7 @@ fn fork(cluster: &mut Cluster, before_the_loss: impl FnOnce(&Cluster)) {
 fn a_term_that_is_used_twice_is_noticed_and_the_lost_writes_are_reported() {
     let mut cluster = start(Plan::default());
     fork(&mut cluster, |cluster| {
+        insert(cluster, &[1, 2], "paid");
         let ran = quorlite(cluster, 1, &["settings", "set", "past-keep", "3d"]);
         assert_eq!(ran.status, Some(0), "{ran:?}");
     });
@@ -136,18 +138,99 @@ fn a_term_that_is_used_twice_is_noticed_and_the_lost_writes_are_reported() {
     await_names(&mut cluster, &names(["new"]));
     let file = cluster.node(1).directory().join("lost-writes-1.sqlite");
     assert_eq!(names_in(&file), names(["paid"]));
-    let doctor = quorlite(&cluster, 2, &["doctor"]);
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "lacks entries", "past-keep"]);
+}
+
+fn assert_doctor_reports(cluster: &Cluster, phrases: &[&str]) {
+    let doctor = quorlite(cluster, 1, &["doctor"]);
     let report = doctor.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_ne!(doctor.status, Some(0));
-    for words in ["lost-writes-1.sqlite", "lacks entries", "past-keep"] {
-        assert!(report.contains(words), "{words}: {report}");
+    for phrase in phrases {
+        assert!(report.contains(phrase), "{phrase}: {report}");
     }
+}
+
+fn run(cluster: &Cluster, number: usize, words: &[&str]) {
+    eventually(words[0], CONVERGE_MAX, || {
+        (quorlite(cluster, number, words).status == Some(0)).then_some(())
+    });
+}
+
+#[test]
+fn a_lost_lock_is_reported() {
+    let mut cluster = start(Plan::default());
+    fork(&mut cluster, |cluster| {
+        run(cluster, 1, &["lock", "nightly", "--at-least", "1h", "--", "true"]);
+    });
+    cluster.spawn(1);
+    await_names(&mut cluster, &names(["new"]));
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "locks or members"]);
+}
+
+#[test]
+fn a_majority_does_not_give_way_to_an_image_of_its_former_sole_voter() {
+    let mut cluster = start(Plan::default());
+    ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["demote", id]));
+    insert(&cluster, &[1, 2, 3], "early");
+    let image = take_image(&mut cluster, 1, "sole");
+    cluster.spawn(1);
+    ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["promote", id]));
+    insert(&cluster, &[1, 2, 3], "paid");
+    // Node 2 meets the image while node 3 is away, so it cannot count on an election in time.
+    (2..=3).for_each(|number| _ = cluster.kill9(number));
+    restore_image(&mut cluster, 1, &image);
+    (1..=2).for_each(|number| cluster.spawn(number));
+    cluster.node(2).await_line("may still outvote node n1");
+    cluster.spawn(3);
+    await_names(&mut cluster, &names(["early", "paid"]));
+    assert!(saved_names(&cluster, 2).is_empty() && saved_names(&cluster, 3).is_empty());
+}
+
+#[test]
+fn a_forked_member_that_the_leader_does_not_list_says_how_to_rejoin() {
+    let mut cluster = start(Plan::default());
+    cluster.kill9(3);
+    let images = [1, 2].map(|number| take_image(&mut cluster, number, "old"));
+    cluster.node_mut(3).wipe();
+    (1..=3).for_each(|number| cluster.spawn(number));
+    insert(&cluster, &[1, 2, 3], "paid");
+    cluster.kill9(3);
+    (1..=2).for_each(|number| restore_image(&mut cluster, number, &images[number - 1]));
+    (1..=2).for_each(|number| cluster.spawn(number));
+    insert(&cluster, &[1, 2], "new");
+    cluster.spawn(3);
+    let message = eventually("it explains the fork", CONVERGE_MAX, || {
+        Some(why_not_ready(&cluster, 3)).filter(|text| text.contains("leads without committed"))
+    });
+    follow_advice(&cluster, message.split("To keep").next().unwrap());
+    await_names(&mut cluster, &names(["new"]));
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite"]);
+    assert_eq!(saved_names(&cluster, 3), names(["paid"]));
+}
+
+/// No leadership id shows a fork from before the upgrade, or one within a virtual machine's memory.
+#[test]
+fn a_database_on_another_page_chain_is_saved_before_its_repair() {
+    let mut cluster = start(Plan::default());
+    insert(&cluster, &[1, 2, 3], "paid");
+    let odd = cluster.others(cluster.leader())[0];
+    cluster.converge(CONVERGE_MAX);
+    cluster.node_mut(odd).terminate();
+    let folder = cluster.node(odd).directory().join("db");
+    let mut mark = Mark::read(&folder).unwrap();
+    mark.standing.chain = mark.standing.chain.map(|chain| !chain);
+    mark.write(&folder).unwrap();
+    insert(&cluster, &cluster.others(odd), "new");
+    cluster.spawn(odd);
+    await_names(&mut cluster, &names(["new", "paid"]));
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "had left the cluster's"]);
+    assert_eq!(saved_names(&cluster, odd), names(["paid"]));
 }
 
 #[test]
 fn forked_members_explain_their_stalemate_and_the_advice_works() {
     let mut cluster = start(Plan::default());
-    fork(&mut cluster, |_| ());
+    fork(&mut cluster, |cluster| insert(cluster, &[1, 2], "paid"));
     cluster.kill9(2);
     cluster.spawn(1);
     let [message, other] = [1, 3].map(|number| {
@@ -160,6 +243,7 @@ fn forked_members_explain_their_stalemate_and_the_advice_works() {
     follow_advice(&cluster, &message);
     let live = names_on(&cluster, 1);
     cluster.converge(CONVERGE_MAX);
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "lacks entries"]);
     let saved = [1, 3].map(|number| saved_names(&cluster, number));
     let all: Names = saved.into_iter().flatten().chain(live.clone()).collect();
     assert_eq!((live.len(), all), (1, names(["new", "paid"])));
@@ -171,10 +255,11 @@ fn a_fork_without_lost_writes_raises_no_alarm() {
     let image = take_image(&mut cluster, 2, "old");
     (1..=3).for_each(|number| _ = cluster.kill9(number));
     (1..=2).for_each(|number| cluster.spawn(number));
-    eventually("node 1 has applied a new no-op", CONVERGE_MAX, || {
-        (cluster.node(1).try_request("GET", "/readyz?sync", b"").ok()?.status() == 200)
-            .then_some(())
-    });
+    // A follower is ready before it knows that the new no-op is committed, but a leader is not.
+    if cluster.leader() != 1 {
+        cluster.transfer(2, 1);
+    }
+    run(&cluster, 1, &["query", "--level", "linearizable", "SELECT 1"]);
     cluster.node_mut(1).terminate();
     restore_image(&mut cluster, 2, &image);
     (2..=3).for_each(|number| cluster.spawn(number));
@@ -285,10 +370,7 @@ impl ImageTrial {
         let is_alarmed = (1..=3).any(|number| {
             self.cluster.node(number).ask("/status").to_string().contains("lost-wri")
         });
-        assert!(
-            all.is_superset(must_survive) || is_alarmed || outcome != "identical",
-            "silent loss"
-        );
+        assert!(all.is_superset(must_survive) || is_alarmed, "silent loss");
         for number in 1..=3 {
             let saved = saved_names(&self.cluster, number);
             if !saved.is_empty() {

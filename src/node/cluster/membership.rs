@@ -68,6 +68,9 @@ pub(in crate::node) struct Takeover {
     pub(in crate::node) former: Vec<Member>,
     #[serde(default)]
     pub(in crate::node) fork: Box<Fork>,
+    /// Another member had committed entries that the node lacked; see `raft::forks`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(in crate::node) ends_fork: bool,
 }
 
 /// Where a takeover has branched off the timeline that its node had.
@@ -177,6 +180,10 @@ impl Membership {
     /// Whether the node with this Raft id is the only member.
     pub(in crate::node) fn is_only(&self, node: &str) -> bool {
         self.members.values().map(Member::node_id).eq([node])
+    }
+
+    pub(in crate::node) fn are_all_voters_tagging(&self) -> bool {
+        self.tagging.len() >= self.voters()
     }
 
     pub(in crate::node) fn voters(&self) -> usize {

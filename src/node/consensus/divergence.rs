@@ -109,7 +109,7 @@ impl Consensus {
     pub(super) fn record_tagging_voters(&mut self) {
         let members = self.memberships.latest();
         if self.core.is_established()
-            && members.tagging.len() < members.voters()
+            && !members.are_all_voters_tagging()
             && self.tagging_voters(members) != members.tagging
         {
             self.propose_members(members.clone(), "all voters identify their leaderships");

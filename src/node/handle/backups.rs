@@ -28,7 +28,7 @@ use crate::raft::EntryId;
 use crate::util::streams::ReaderWithPermit;
 
 /// Disk space kept free for the log while a vacuumed copy is made.
-const FREE_BYTES_MIN: u64 = 32 << 20;
+pub(in crate::node) const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// The chunk, the page cache and the response buffer of a backup.
 const BUFFER_BYTES: u64 = 640 << 10;

@@ -7,6 +7,7 @@
 //! Both commands work on a closed data directory. The running node only checks the request and
 //! records it. The process then starts again, and that start carries it out.
 
+use std::io;
 use std::path::PathBuf;
 
 use serde_json::json;
@@ -21,12 +22,20 @@ use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
 use crate::settings::calls::{RecordsAnswer, SettingsQuestion};
+use crate::storage::durable;
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryCommand {
     Takeover,
     Rejoin,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RejoinCause {
+    Command,
+    /// The node has found a fork, and decides by itself.
+    Fork,
 }
 
 /// A command that is allowed now.
@@ -70,7 +79,7 @@ impl IdentityMonitor {
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         let plan = match command {
             RecoveryCommand::Takeover => self.plan_takeover(node, &(process.lacking_flags)())?,
-            RecoveryCommand::Rejoin => self.plan_rejoin()?,
+            RecoveryCommand::Rejoin => self.plan_rejoin(RejoinCause::Command)?,
         };
         if let Some(why) = (process.restart_error)() {
             return Err(RecoveryRefusal::NoRestart(why));
@@ -128,17 +137,29 @@ impl IdentityMonitor {
         silence() < timeout
     }
 
-    fn plan_rejoin(&self) -> Result<RecoveryPlan, RecoveryRefusal> {
+    fn plan_rejoin(&self, cause: RejoinCause) -> Result<RecoveryPlan, RecoveryRefusal> {
         let Self { settings, caller, .. } = self;
         let facts = self.facts();
         let answers = self.ask_others(&facts);
         let own = &facts.own;
-        let diverged = self.diverged_leader();
-        let (node, address) = match &diverged {
-            Some(leader) => rules::find_leader(&facts, &answers, leader)?,
-            None => rules::check_rejoin(&facts, &answers)?,
+        let forked = match self.diverged_leader() {
+            Some(leader) => Some(rules::find_leader(&facts, &answers, &leader)?),
+            None => facts.forked_leader(&answers).filter(|_| facts.successor.is_none()),
         };
-        let leader = diverged.as_ref().map(|_| self.confirm_leader(&node, &address)).transpose()?;
+        let (node, address, leader) = if let Some(leader) = forked {
+            let (node, address) = (leader.member.id.clone(), leader.member.raft_address.clone());
+            if cause == RejoinCause::Fork && facts.may_outvote(&answers, leader) {
+                return Err(RecoveryRefusal::MayOutvote(node));
+            }
+            let confirmed = self.confirm_leader(&node, &address)?;
+            (node, address, Some(confirmed))
+        } else {
+            let (node, address) = rules::check_rejoin(&facts, &answers)?;
+            // After other takeovers, the operator has expected the loss, and needs no alarm.
+            let ends_fork = |info: &NodeInfo| info.takeover.as_ref().is_some_and(|it| it.ends_fork);
+            let leader = caller.ask(&address, &json!(InfoQuestion::default())).filter(ends_fork);
+            (node, address, leader)
+        };
         // This call needs the permissions of a join, and the node still has its data.
         let admitted = caller.call(&address, "notify", &json!(MemberRequest::new(own.clone())));
         admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
@@ -152,13 +173,16 @@ impl IdentityMonitor {
             own.id,
             file.display()
         );
-        warning.extend(lost_settings.iter().map(|lost| format!(" Note that {lost}.")));
+        match &loss {
+            Some(loss) => warning += &format!(" {loss}"),
+            None => warning.extend(lost_settings.iter().map(|lost| format!(" Note that {lost}."))),
+        }
         let order = RecoveryOrder::Rejoin {
             id: own.id.clone(),
             incarnation: own.incarnation.clone(),
             cluster: facts.membership.cluster.clone(),
             address,
-            is_listed: diverged.is_some(),
+            is_listed: forked.is_some(),
             loss,
             file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         };
@@ -169,26 +193,31 @@ impl IdentityMonitor {
     /// whose followers have been replaced, must not make this node give up its data.
     fn confirm_leader(&self, node: &str, address: &str) -> Result<NodeInfo, RecoveryRefusal> {
         let question = InfoQuestion { confirm_lead: true, ..InfoQuestion::default() };
-        let leader = self.caller.ask(address, &json!(question)).filter(rules::leads);
+        let leader = self.caller.ask(address, &json!(question)).filter(NodeInfo::leads);
         leader.ok_or_else(|| RecoveryRefusal::NoLeader(node.to_owned()))
     }
 
-    /// Says what the cluster of `leader` lacks. `None` if that is known to be no write or setting.
+    /// Says what the cluster of `leader` lacks. `None` if that is known to be only elections.
     fn describe_loss(&self, leader: &NodeInfo, lost_settings: Option<&str>) -> Option<String> {
         let history = self.shared.consensus.with_raft(|view| view.log.history.clone());
-        let (disk, last) = (self.shared.writer.disk(), history.last().index);
+        let last = history.last().index;
         let shared = history.last_shared_with(&leader.log_summary().history);
-        let has_lost_rows = disk.changed.index > shared || disk.applied.index < last;
-        if leader.log.is_some() && !has_lost_rows && lost_settings.is_none() {
+        if leader.log.is_some() && history.has_only_noops_after(shared) {
             return None;
         }
+        let disk = self.shared.writer.disk();
+        let what = if disk.changed.index > shared || disk.applied.index < last {
+            "They may have changed rows, locks or members."
+        } else {
+            "They changed no rows, but may have changed locks or members."
+        };
         let entries = if shared > 0 {
             format!("entries {} to {last}", shared + 1)
         } else {
             format!("some entries up to {last}")
         };
         let settings = lost_settings.map(|lost| format!(" Note that {lost}.")).unwrap_or_default();
-        Some(format!("The cluster lacks {entries} of this node's former log.{settings}"))
+        Some(format!("The cluster lacks {entries} of this node's former log. {what}{settings}"))
     }
 
     /// Says what the cluster at `address` has otherwise. Only the operator knows which is newer.
@@ -229,7 +258,7 @@ impl IdentityMonitor {
         if let Some(Err(why)) = &process.outcome {
             return Err(RecoveryRefusal::Failed(why.to_string()));
         }
-        let plan = self.plan_rejoin()?;
+        let plan = self.plan_rejoin(RejoinCause::Fork)?;
         if let Some(why) = (process.restart_error)() {
             return Err(RecoveryRefusal::NoRestart(why));
         }
@@ -239,6 +268,18 @@ impl IdentityMonitor {
     /// Says why this node follows no leader, if that lacks committed entries.
     pub(crate) fn divergence(&self) -> Option<String> {
         self.shared.divergence.get().map(|divergence| divergence.to_string())
+    }
+
+    /// Saves a database that has left the cluster's history, which raises the alarm `lost_writes`.
+    pub(in crate::node) fn save_lost_writes(
+        &self,
+        database: &mut dyn io::Read,
+        loss: &str,
+    ) -> io::Result<PathBuf> {
+        let file = files::unused_path(&self.settings.directory, files::LOST_WRITES)?;
+        durable::replace_from(&file, database)?;
+        files::note_loss(&file, loss);
+        Ok(file)
     }
 
     /// The alarm of a node that keeps writes which its cluster has lost.
@@ -255,7 +296,7 @@ impl IdentityMonitor {
         }
         plan.order.write(&self.settings.directory)?;
         *is_ordered = true;
-        log::warn!("by order: {} The node starts again for that", plan.warning);
+        log::warn!("{} The node restarts for that", plan.warning);
         (process.restart)();
         Ok(())
     }

@@ -18,6 +18,7 @@
 //! | `commands`, `rules` | `takeover` and `rejoin`: accepting them, and the pure checks |
 //! | `removal` | pure: whether a takeover is void, because its node had been removed |
 //! | `stalemate` | pure: why the voters that answer cannot elect a leader |
+//! | `forked` | pure: whether a leader is on the other side of a fork, and which side gives way |
 //! | `files` | the state on disk |
 //!
 //! `joining` gets a node into the cluster once it is decided that it joins one.
@@ -26,6 +27,7 @@ mod commands;
 mod decide;
 pub(super) mod facts;
 pub(super) mod files;
+mod forked;
 mod incoming;
 pub(super) mod monitor;
 mod removal;

@@ -130,7 +130,12 @@ impl IdentityMonitor {
         *lock(&self.announced_takeover) = None;
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
         let answers = self.ask_others(&facts);
-        *lock(&self.stalemate) = facts.stalemate(&answers);
+        let stalemate = facts.stalemate(&answers);
+        let is_waiting = !self.shared.consensus.has_leader() && !*lock(&self.is_ordered);
+        if let Some(why) = stalemate.as_ref().filter(|_| is_waiting) {
+            poll_state.stalemates.log(why.clone());
+        }
+        *lock(&self.stalemate) = stalemate;
         if let Some(node) = facts.running_void_takeover(&answers) {
             *lock(&self.join_state.void_takeover) = Some((node, os::now()));
         }
@@ -351,4 +356,5 @@ pub(in crate::node) struct PollState {
     has_yielded: bool,
     has_noted_claim: bool,
     warnings: WarnOnce,
+    stalemates: WarnOnce,
 }

@@ -58,6 +58,8 @@ pub(crate) enum RecoveryRefusal {
     NoRestart(String),
     #[error("node {0} does not answer as the leader: start the other voters")]
     NoLeader(String),
+    #[error("the voters that share its history may still outvote node {0}")]
+    MayOutvote(String),
     /// The error of an order that this start has dropped.
     #[error("{0}")]
     Failed(String),
@@ -125,6 +127,15 @@ impl NodeFacts {
             .filter(|it| self.entry_of(&it.member).is_some() && self.foreign_takeover(it).is_none())
     }
 
+    /// A member that has committed entries which this node lacks.
+    pub(super) fn member_with_other_commits<'a>(
+        &self,
+        answers: &'a PeerAnswers,
+    ) -> Option<&'a NodeInfo> {
+        let mut members = self.on_same_timeline(answers);
+        members.find(|info| self.log.history.lacks(info.log_summary().committed))
+    }
+
     /// The voters whose logs this node cannot compare with its own.
     pub(super) fn silent_voters(&self, answers: &PeerAnswers) -> usize {
         let answering = self.on_same_timeline(answers).map(|info| &info.member).chain([&self.own]);
@@ -156,7 +167,7 @@ pub(super) fn check_takeover(
         return Err(RecoveryRefusal::Alone);
     }
     // The members may have changed since this node last heard of them.
-    let has_leader = facts.on_same_timeline(answers).any(leads);
+    let has_leader = facts.on_same_timeline(answers).any(NodeInfo::leads);
     if has_leader || facts.can_elect(&facts.electors(answers, is_out)) {
         return Err(RecoveryRefusal::Majority);
     }
@@ -183,11 +194,9 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking
     let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect();
     let others = Vec::from_iter(others).join(", ");
     let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
-    let mut members = facts.on_same_timeline(answers);
-    let forked = members.find(|info| facts.log.history.lacks(info.log_summary().committed));
     let loss = if let Some(Successor { node, .. }) = &facts.successor {
         format!("It lacks all writes that node {node} has accepted since its own takeover.")
-    } else if let Some(other) = forked {
+    } else if let Some(other) = facts.member_with_other_commits(answers) {
         let node = &other.member.id;
         format!(
             "It lacks writes that node {node} has committed. `quorlite rejoin` saves those there."
@@ -220,20 +229,15 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking
     format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}{backup}")
 }
 
-/// Returns the id and the Raft address of `leader`, if it still leads.
-pub(super) fn find_leader(
+/// Returns the answer of `leader`, if it still leads.
+pub(super) fn find_leader<'a>(
     facts: &NodeFacts,
-    answers: &PeerAnswers,
+    answers: &'a PeerAnswers,
     leader: &str,
-) -> Result<(String, String), RecoveryRefusal> {
-    let found = facts.in_same_cluster(answers).find(|info| info.member.id == leader && leads(info));
-    let NodeInfo { member, .. } =
-        found.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))?;
-    Ok((member.id.clone(), member.raft_address.clone()))
-}
-
-pub(super) fn leads(info: &NodeInfo) -> bool {
-    info.leader.as_ref() == Some(&info.member.raft_address)
+) -> Result<&'a NodeInfo, RecoveryRefusal> {
+    let found =
+        facts.in_same_cluster(answers).find(|info| info.member.id == leader && info.leads());
+    found.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))
 }
 
 /// Returns the node that has taken over, and the Raft address of its cluster's leader.

@@ -48,7 +48,13 @@ impl NodeFacts {
     pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
         let electors = self.electors(answers, false);
         let mut members = self.on_same_timeline(answers);
-        if self.successor.is_some() || self.can_elect(&electors) {
+        if self.successor.is_some() {
+            return None;
+        }
+        if let Some(leader) = self.forked_leader(answers) {
+            return Some(self.explain_forked_leader(leader));
+        }
+        if self.can_elect(&electors) {
             return None;
         }
         if let Some(NodeInfo { member, .. }) = members.find(|info| self.is_outdated(info)) {

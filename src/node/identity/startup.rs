@@ -214,6 +214,7 @@ fn alone(
         return Ok(Err(why));
     }
     let diverged = facts.successor_in(&answers).map(|(diverged, _)| diverged);
+    let ends_fork = facts.member_with_other_commits(&answers).is_some();
     let NodeFacts { own, membership: known, successor, last, .. } = facts;
     // A takeover that knows of another one outranks it.
     let outranked = || successor.iter().chain(&diverged);
@@ -232,7 +233,8 @@ fn alone(
         unix_ms,
         incarnation: own.incarnation.clone(),
     });
-    let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former, fork });
+    let node = own.id.clone();
+    let takeover = Some(Takeover { node, since, history, replaces, former, fork, ends_fork });
     let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });
     Ok(Ok(Membership { since, takeover, removed: known.removed, ..alone }))
 }

@@ -58,7 +58,7 @@ fn only_a_takeover_that_names_a_history_replaces_it() {
         let replaces = replaces.iter().map(|one| (*one).to_owned()).collect();
         let (node, history) = (history.to_owned(), history.to_owned());
         let (former, fork) = Default::default();
-        Some(Takeover { node, since, history, replaces, former, fork })
+        Some(Takeover { node, since, history, replaces, former, fork, ends_fork: false })
     };
     let mut own = view(&["a"]);
     (own.membership.since, own.membership.takeover) = (20, takeover("own", 20, &["c", "old"]));

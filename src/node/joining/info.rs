@@ -130,6 +130,10 @@ impl NodeInfo {
         })
     }
 
+    pub(in crate::node) fn leads(&self) -> bool {
+        self.leader.as_ref() == Some(&self.member.raft_address)
+    }
+
     pub(in crate::node) fn is_unused_single_node(&self) -> bool {
         self.unused && self.members == 1
     }

@@ -44,6 +44,11 @@ pub(in crate::node) enum RepairError {
     NotInstalled(Fault),
     #[error("the database was exchanged, but {0}")]
     StillDiffers(Finding),
+    #[error(
+        "its database may have acknowledged writes that the cluster lacks, and cannot be copied: \
+         {0}. Free some space, or stop the node and save the data with `quorlited rescue DIR FILE`"
+    )]
+    NotSaved(String),
 }
 
 /// Why this node gives a peer no database, body or digest.

@@ -3,6 +3,7 @@
 //! A node gives up its database only if its own checksums have failed, or a majority holds other
 //! data. Being the leader proves nothing. It waits until a leader without damage can send one.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -11,9 +12,12 @@ use super::damage::{self, FailedChecks};
 use super::rebuild::RebuildAttempts;
 use super::repair::SoundAnswer;
 use super::{PageMismatch, ScrubTotals, Scrubber};
+use crate::db::pages::{Journal, Pages};
 use crate::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
+use crate::node::handle::backups::{self, FREE_BYTES_MIN};
 use crate::node::status::Comparison;
+use crate::os;
 use crate::raft::Index;
 
 /// Time between two attempts. A peer that has the pages may be starting.
@@ -38,6 +42,33 @@ impl Scrubber {
             self.record_damage(&totals.findings, totals.failed_checks);
         }
         self.schedule_healing();
+    }
+
+    /// Notes an entry that does not fit. The writer repeats its report until the repair.
+    pub(super) fn note_mismatch(&mut self, index: Index, is_forked: bool) {
+        let known = self.differs_at.filter(|known| known.index == index);
+        let needs_copy = known.map_or(is_forked, |known| known.needs_copy);
+        self.differs_at = Some(PageMismatch { index, was_checked: false, needs_copy });
+    }
+
+    /// Saves the database before a repair, if it may be the only copy of acknowledged writes.
+    pub(super) fn save_forked_database(&mut self) -> io::Result<()> {
+        let Some(mismatch) = self.differs_at.as_mut().filter(|known| known.needs_copy) else {
+            return Ok(());
+        };
+        let snapshot = backups::pin(&self.handle.inner).map_err(io::Error::other)?;
+        // The copy must not take the space that the log needs.
+        let folder = self.handle.folder();
+        if os::free_bytes(folder)? < snapshot.bytes() + os::margin(folder, FREE_BYTES_MIN) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let loss =
+            format!("This node's data had left the cluster's before entry {}.", mismatch.index);
+        let mut pages = Pages::uniform(snapshot, Journal::Delete, 0)?;
+        let file = self.handle.monitor().save_lost_writes(&mut pages, &loss)?;
+        log::error!("{loss} It is kept as {}", file.display());
+        mismatch.needs_copy = false;
+        Ok(())
     }
 
     /// Plans the next attempt, if the node is damaged.
@@ -89,7 +120,8 @@ impl Scrubber {
     }
 
     fn is_outvoted(&mut self) -> bool {
-        let Some(PageMismatch { index, was_checked }) = self.differs_at else { return false };
+        let Some(mismatch) = self.differs_at else { return false };
+        let PageMismatch { index, was_checked, .. } = mismatch;
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let applied: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter).applied).collect();
@@ -97,7 +129,7 @@ impl Scrubber {
         if !is_outvoted && !was_checked {
             log::error!("no majority has applied entry {index}, so this node keeps its database");
         }
-        self.differs_at = Some(PageMismatch { index, was_checked: true });
+        self.differs_at = Some(PageMismatch { was_checked: true, ..mismatch });
         is_outvoted
     }
 

@@ -88,6 +88,8 @@ struct PageMismatch {
     index: Index,
     /// Whether the node has asked the voters about it. Only the first attempt logs an error.
     was_checked: bool,
+    /// The database may have writes that the others lack, and has not been saved yet.
+    needs_copy: bool,
 }
 
 /// Running totals of a scrub.
@@ -133,8 +135,8 @@ impl Scrubber {
                 ScrubTask::Stop => return,
                 ScrubTask::FetchBody(sha256) => self.fetch_body(&sha256),
                 ScrubTask::Compare => self.compare_and_report(),
-                ScrubTask::Differs(index) => {
-                    self.differs_at = Some(PageMismatch { index, was_checked: false });
+                ScrubTask::Differs { index, is_forked } => {
+                    self.note_mismatch(index, is_forked);
                 }
                 ScrubTask::Heal => self.heal(),
                 // A disk that has damaged one page may have damaged others.
@@ -375,8 +377,8 @@ impl Scrubber {
                 Ok(ScrubTask::Scrub(reply)) => self.waiting.extend(reply),
                 Ok(ScrubTask::FetchBody(sha256)) => self.fetch_body(&sha256),
                 Ok(ScrubTask::Compare) => self.compare_and_report(),
-                Ok(ScrubTask::Differs(index)) => {
-                    self.differs_at = Some(PageMismatch { index, was_checked: false });
+                Ok(ScrubTask::Differs { index, is_forked }) => {
+                    self.note_mismatch(index, is_forked);
                     self.schedule_healing();
                 }
                 Ok(ScrubTask::CorruptRead) => self.is_alarmed = true,

@@ -61,10 +61,9 @@ impl Default for RankQueue {
 /// The leader lacks entries that this node knows to be committed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "node {leader} was elected without acknowledged writes that this node has: other disks have \
-     lost them, or were put back from images. Once it has a majority without this node, this node \
-     saves its data in a file and rejoins. To go on with the data here instead, stop the other \
-     nodes and run `quorlite takeover` here, or restart this node if it lists no other voter"
+    "node {leader} was elected without committed entries that this node has, probably because a \
+     data directory was restored from a disk image. Once that leader is known to have a majority, \
+     this node saves its data in a file and rejoins"
 )]
 pub(super) struct Divergence {
     pub(super) leader: String,

@@ -67,6 +67,16 @@ impl AppliedRun {
     }
 }
 
+/// How a node has found that an entry was made from other data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Difference {
+    /// The entry continues another series of writes, so this node may have writes of its own.
+    Chain,
+    Pages,
+    /// A majority is already known to hold the other data.
+    Outvoted,
+}
+
 impl Writer {
     /// How much longer committed entries may wait for others to share their transaction.
     pub(super) fn apply_delay(&self) -> Duration {
@@ -208,7 +218,7 @@ impl Writer {
         }
         let fitting = self.count_fitting(sources.iter().map(|(_, pages, ..)| *pages));
         if fitting == 0 {
-            return Err(self.found_different(false));
+            return Err(self.found_different(Difference::Chain));
         }
         sources.truncate(fitting);
         let count = self.find_room(sources.iter_mut().map(|(changes, ..)| changes).collect())?;
@@ -234,7 +244,7 @@ impl Writer {
         let before = self.machine.database_bytes();
         let written = self.machine.write_entries(&mut tasks[..bodies.len()], &bodies, second)?;
         if written == [Written::Differs] {
-            return Err(self.found_different(false));
+            return Err(self.found_different(Difference::Pages));
         }
         let entries = run.iter().zip(&tasks[..written.len()]);
         self.note_size(before, entries.map(|(new, task)| (&new.entry, task.pages)));
@@ -252,7 +262,12 @@ impl Writer {
             entries.take_while(|pages| chain.replace(pages.to) == Some(pages.from)).count();
         let may_skip = || {
             let point = standing.history().point_at(standing.applied.index);
-            point.and_then(|point| point.leadership).is_none_or(|id| id == NO_ID)
+            match point.and_then(|point| point.leadership) {
+                Some(id) => id == NO_ID,
+                // An older release has applied the no-op, as on the last node of an upgrade.
+                None => !Membership::decode(standing.membership.as_bytes())
+                    .is_some_and(|members| members.are_all_voters_tagging()),
+            }
         };
         if fitting < all && may_skip() { all } else { fitting }
     }
@@ -274,10 +289,10 @@ impl Writer {
 
     /// Marks a diverged database as damaged, which stops reads. A difference does not say who is
     /// wrong, so the database stays until a majority is known to hold the other pages.
-    fn found_different(&mut self, is_outvoted: bool) -> Fault {
+    fn found_different(&mut self, difference: Difference) -> Fault {
         let next: Index = self.machine.applied().index + 1;
         let mut what = format!("its pages are not those that entry {next} was made from");
-        if !is_outvoted {
+        if difference != Difference::Outvoted {
             what += ", though they pass their checksums; it keeps them until a majority of the \
                      voters has applied that entry, because the leader's may be the wrong ones; \
                      `quorlited rescue` copies them out of the stopped node";
@@ -285,7 +300,11 @@ impl Writer {
         if self.shared.damage().is_none() {
             self.shared.set_damage(Some(what.clone()));
         }
-        self.maintenance.ask_for_repair(if is_outvoted { Repair(None) } else { Differs(next) });
+        self.maintenance.ask_for_repair(match difference {
+            Difference::Outvoted => Repair(None),
+            Difference::Pages => Differs { index: next, is_forked: false },
+            Difference::Chain => Differs { index: next, is_forked: true },
+        });
         Fault::damaged(&what)
     }
 
@@ -343,7 +362,7 @@ impl Writer {
                 let begun = self.machine.begin_pages(id, stamp, (*changed, *pages))?;
                 if begun == Written::Differs {
                     // The leader has compared its data with a majority before this entry.
-                    return Err(self.found_different(true));
+                    return Err(self.found_different(Difference::Outvoted));
                 }
                 Vec::new()
             }

@@ -118,6 +118,8 @@ fn commands_in_source() -> Vec<SourceCommand> {
 
 /// Runs a command in an empty folder, until it ends or asks a node. Returns a usage error.
 fn refusal(line: &str) -> Option<String> {
+    // The settings file stands in for the node whose address the program fills in.
+    let line = line.replace(" -H {}", "");
     assert!(!line.contains(" -H ") && !line.contains('/'), "{line} names a host or a path");
     let folder = tempfile::tempdir().unwrap();
     let [socket, settings, errors] =
@@ -126,7 +128,7 @@ fn refusal(line: &str) -> Option<String> {
     node.set_nonblocking(true).unwrap();
     fs::write(&settings, format!("--host={}", socket.display())).unwrap();
     database::create(&folder.path().join("FILE"), "CREATE TABLE t(v)");
-    let line = SAMPLES.iter().fold(line.to_owned(), |line, (old, new)| line.replace(old, new));
+    let line = SAMPLES.iter().fold(line, |line, (old, new)| line.replace(old, new));
     let mut command = shell(folder.path(), &format!("exec {line} <<END\nsome input\nEND"));
     command.env("QUORLITE_CONFIG", settings).stdout(Stdio::null());
     let mut program = Running(command.stderr(File::create(&errors).unwrap()).spawn().unwrap());
