@@ -17,14 +17,14 @@ use crate::client::sender::{
 use crate::client::session::Session;
 use crate::client::spool::{Spool, SpoolReader, not_kept};
 use crate::client::values::read_duration;
-use crate::db::class::StatementClass;
+use crate::db::class::{StatementClass, statement as tokens};
 
 /// Help text below the options.
 const DETAILS: &str = "\
 Prints what each statement changed, and the rows of RETURNING. With json or jsonl that is an object,
 as {\"last_insert_id\":4,\"rows_affected\":1}; with csv, tsv, list and insert it goes to standard error.
 Several statements run one after the other, also after one that failed, unless --transaction is given.
-PRAGMA foreign_keys sets the cluster. In standard input with other statements, OFF ends with them.
+PRAGMA foreign_keys sets the cluster. Only the OFF that opens a dump on standard input ends with it.
 Standard input of over 64 MiB, or a dump that writes sqlite_schema, runs as with `script`.
 
   quorlite execute 'INSERT INTO users(name, zip) VALUES(?, ?)' Ann 01234
@@ -69,6 +69,12 @@ struct ExecuteRequest {
 }
 
 impl ExecuteRequest {
+    /// Whether it opens with `PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;`, as every dump does.
+    fn opens_like_dump(&self) -> bool {
+        matches!(self.classes[..], [StatementClass::ForeignKeys(false), StatementClass::Begin, ..])
+            && tokens(&self.outline[1].sql).any(|token| token.is_word("TRANSACTION"))
+    }
+
     /// Whether it is a dump that our server takes only in other ways.
     fn needs_script(&self) -> bool {
         let writes_schema = self.outline.iter().any(|it| it.writable_schema() == Some(true));
@@ -139,8 +145,9 @@ impl ExecuteCommand {
         &self,
         session: &mut Session,
         style: &RowStyle,
-        ExecuteRequest { body, classes, outline }: &ExecuteRequest,
+        request: &ExecuteRequest,
     ) -> Result<(), Failure> {
+        let ExecuteRequest { body, classes, outline } = request;
         let mut url_parameters = Vec::new();
         self.printing.add_to(style, &mut url_parameters);
         let flags = [(self.queue, "queue"), (self.wait, "wait"), (self.use_reserve, "use_reserve")];
@@ -150,7 +157,9 @@ impl ExecuteCommand {
             url_parameters.push(format!("timeout={}ns", timeout.as_nanos()));
         }
         let options = SendOptions::new(self.errors(), SqlRoute::Execute, &url_parameters);
-        let mut sender = StatementSender::new(self.pragmas()).with_key(&self.once);
+        // A migration may turn the keys off in one call, and drop a parent table in the next.
+        let pragmas = if request.opens_like_dump() { self.pragmas() } else { PragmaRule::Typed };
+        let mut sender = StatementSender::new(pragmas).with_key(&self.once);
         let count = classes.len();
         let replies = (sender.send_body(session, (body, count), outline, options)?, count);
         let mut sequence_number = None;

@@ -34,14 +34,40 @@ fn each_request_behind_the_pragma_begins_with_it() {
 }
 
 #[test]
-fn the_off_of_a_piped_file_ends_with_it_unless_it_stands_alone() {
+fn the_off_of_a_piped_file_lasts_with_a_warning_unless_it_opens_a_dump() {
     let server = Options::default().flags(&["-fk"]).start();
-    for (rest, setting) in [("CREATE TABLE t(a);", 1), ("BEGIN; DROP TABLE t; DRO", 1), ("", 0)] {
+    for (rest, setting) in [
+        ("BEGIN TRANSACTION; CREATE TABLE t(a); COMMIT;", 1),
+        ("BEGIN TRANSACTION; DROP TABLE t; DRO", 1),
+        ("CREATE TABLE u(a); PRAGMA foreign_keys=ON;", 1),
+        ("BEGIN; CREATE TABLE v(a); COMMIT;", 0),
+        ("CREATE TABLE w(a);", 0),
+        ("", 0),
+    ] {
+        server.execute(&["PRAGMA foreign_keys=ON"]);
         let input = format!("PRAGMA foreign_keys=OFF; {rest}");
         let ran = quorlite(&server, &["execute"]).input(input).run();
         assert_eq!(server.value("PRAGMA foreign_keys"), setting, "{rest}");
         assert_eq!(ran.stderr.contains("foreign keys off"), setting == 0, "{ran:?}");
     }
+}
+
+#[test]
+fn a_migration_in_two_calls_keeps_the_child_rows() {
+    let server = Options::default().flags(&["-fk"]).start();
+    server.execute(&[
+        "CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE)",
+        "INSERT INTO p VALUES(1); INSERT INTO c VALUES(1)",
+    ]);
+    for step in [
+        "PRAGMA foreign_keys=OFF; CREATE TABLE next(id INTEGER PRIMARY KEY, mail);
+         INSERT INTO next(id) SELECT id FROM p;",
+        "DROP TABLE p; ALTER TABLE next RENAME TO p; PRAGMA foreign_keys=ON;",
+    ] {
+        assert_eq!(quorlite(&server, &["execute"]).input(step).run().status, Some(0));
+    }
+    assert_eq!(server.value("SELECT count(*) FROM c"), 1);
+    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
 }
 
 #[test]
