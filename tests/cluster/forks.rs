@@ -167,8 +167,9 @@ fn a_lost_lock_is_reported() {
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "locks or members"]);
 }
 
-#[test]
-fn a_majority_does_not_give_way_to_an_image_of_its_former_sole_voter() {
+/// Node 2 has `paid`, and ignores node 1, whose image is from when it was the only voter. Node 3
+/// has `paid` too, and is down.
+fn meet_former_sole_voter() -> Cluster {
     let mut cluster = start(Plan::default());
     ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["demote", id]));
     insert(&cluster, &[1, 2, 3], "early");
@@ -176,11 +177,29 @@ fn a_majority_does_not_give_way_to_an_image_of_its_former_sole_voter() {
     cluster.spawn(1);
     ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["promote", id]));
     insert(&cluster, &[1, 2, 3], "paid");
-    // Node 2 meets the image while node 3 is away, so it cannot count on an election in time.
     (2..=3).for_each(|number| _ = cluster.kill9(number));
     restore_image(&mut cluster, 1, &image);
     (1..=2).for_each(|number| cluster.spawn(number));
     cluster.node(2).await_line("may still outvote node n1");
+    cluster
+}
+
+#[test]
+fn a_takeover_against_a_stopped_side_of_a_fork_reports_that_sides_writes() {
+    let mut cluster = meet_former_sole_voter();
+    insert(&cluster, &[1], "new");
+    cluster.kill9(1);
+    run(&cluster, 2, &["takeover", "--yes"]);
+    cluster.spawn(1);
+    run(&cluster, 1, &["rejoin"]);
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite"]);
+    assert_eq!(saved_names(&cluster, 1), names(["early", "new"]));
+    assert_eq!(names_on(&cluster, 2), names(["early", "paid"]));
+}
+
+#[test]
+fn a_majority_does_not_give_way_to_an_image_of_its_former_sole_voter() {
+    let mut cluster = meet_former_sole_voter();
     cluster.spawn(3);
     await_names(&mut cluster, &names(["early", "paid"]));
     assert!(saved_names(&cluster, 2).is_empty() && saved_names(&cluster, 3).is_empty());

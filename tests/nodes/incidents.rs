@@ -191,7 +191,7 @@ impl World {
     fn order_takeover(&mut self, at: usize) {
         self.count("takeovers ordered");
         self.stop(at);
-        let order = RecoveryOrder::Takeover { history: os::random_name() };
+        let order = RecoveryOrder::Takeover { history: os::random_name(), ends_fork: false };
         order.write(&self.nodes[at].folder).expect("it can be written");
     }
 

@@ -68,7 +68,7 @@ pub(in crate::node) struct Takeover {
     pub(in crate::node) former: Vec<Member>,
     #[serde(default)]
     pub(in crate::node) fork: Box<Fork>,
-    /// Another member had committed entries that the node lacked; see `raft::forks`.
+    /// The node was on one side of a fork; see `raft::forks`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(in crate::node) ends_fork: bool,
 }

@@ -122,7 +122,10 @@ impl IdentityMonitor {
             warning,
             file: None,
             lost_settings: None,
-            order: RecoveryOrder::Takeover { history: os::random_name() },
+            order: RecoveryOrder::Takeover {
+                history: os::random_name(),
+                ends_fork: self.diverged_leader().is_some(),
+            },
         })
     }
 

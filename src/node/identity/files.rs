@@ -29,6 +29,9 @@ pub(in crate::node) const SUPERSEDED: &str = "superseded";
 pub(in crate::node) enum RecoveryOrder {
     Takeover {
         history: String,
+        /// The node was ignoring a leader that lacked its committed entries.
+        #[serde(default)]
+        ends_fork: bool,
     },
     /// It stays until the node is a member, because the flags may name no node to join.
     Rejoin {

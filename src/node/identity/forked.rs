@@ -22,7 +22,10 @@ impl NodeFacts {
     /// `leader` proves nothing then: its image may be from a time when it was the only voter.
     pub(super) fn may_outvote(&self, answers: &PeerAnswers, leader: &NodeInfo) -> bool {
         // A sole voter stops leading when it meets such a leader, so it has nothing to wait for.
-        if self.membership.configuration().is_only_voter(&self.own.node_id()) {
+        // After a manual recovery, the operator has chosen the leader's side.
+        if self.membership.configuration().is_only_voter(&self.own.node_id())
+            || leader.since > Some(self.membership.since)
+        {
             return false;
         }
         let is_opponent = |info: &&NodeInfo| match info.log {
@@ -42,7 +45,8 @@ impl NodeFacts {
             "node {} leads without committed entries that this node has. A data directory was \
              probably restored from a disk image. To save the data of this node in a file and join \
              that cluster, run `{}`. To keep the data of this node instead, stop the nodes of that \
-             cluster and start this node's other voters. If they are gone for good, run `{}`",
+             cluster and start this node's other voters. If they are gone for good, run `{}`, and \
+             `quorlited forget DIR` on each stopped node before it joins again",
             leader.member.id,
             advice!("quorlite rejoin -H {}", self.own.http_address),
             advice!("quorlite takeover -H {}", self.own.http_address)

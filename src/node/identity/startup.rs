@@ -153,9 +153,9 @@ pub(in crate::node) fn run_recovery_order(
     let folder = &settings.directory;
     let outcome = match files::order(folder).map_err(start_error)? {
         None => return Ok(None),
-        Some(RecoveryOrder::Takeover { history }) => {
+        Some(RecoveryOrder::Takeover { history, ends_fork }) => {
             let mut plan = StartPlan::new(settings, None)?;
-            let (outcome, _lock) = match alone(&plan, history, settings, caller)? {
+            let (outcome, _lock) = match alone(&plan, history, ends_fork, settings, caller)? {
                 Ok(forced) => {
                     plan.force(forced, ForcedBy::Takeover);
                     (Ok(()), DataDirectory::carry_out(plan, settings)?.lock)
@@ -202,6 +202,7 @@ pub(in crate::node) fn run_recovery_order(
 fn alone(
     plan: &StartPlan,
     history: String,
+    ends_fork: bool,
     settings: &Settings,
     caller: &dyn PeerCaller,
 ) -> Result<Result<Membership, rules::RecoveryRefusal>, StartError> {
@@ -214,7 +215,7 @@ fn alone(
         return Ok(Err(why));
     }
     let diverged = facts.successor_in(&answers).map(|(diverged, _)| diverged);
-    let ends_fork = facts.member_with_other_commits(&answers).is_some();
+    let ends_fork = ends_fork || facts.member_with_other_commits(&answers).is_some();
     let NodeFacts { own, membership: known, successor, last, .. } = facts;
     // A takeover that knows of another one outranks it.
     let outranked = || successor.iter().chain(&diverged);

@@ -46,7 +46,8 @@ pub(in crate::node) enum RepairError {
     StillDiffers(Finding),
     #[error(
         "its database may have acknowledged writes that the cluster lacks, and cannot be copied: \
-         {0}. Free some space, or stop the node and save the data with `quorlited rescue DIR FILE`"
+         {0}. If the disk is full, free some space. Otherwise stop the node, save the data with \
+         `quorlited rescue DIR FILE`, run `quorlited forget DIR`, and let it join again"
     )]
     NotSaved(String),
 }

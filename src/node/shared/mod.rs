@@ -63,7 +63,9 @@ impl Default for RankQueue {
 #[error(
     "node {leader} was elected without committed entries that this node has, probably because a \
      data directory was restored from a disk image. Once that leader is known to have a majority, \
-     this node saves its data in a file and rejoins"
+     this node saves its data in a file and rejoins. If it keeps waiting, start the other voters, \
+     or run `quorlite rejoin` here. To keep the data here instead, stop the other side and run \
+     `quorlite takeover` here"
 )]
 pub(super) struct Divergence {
     pub(super) leader: String,
