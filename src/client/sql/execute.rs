@@ -18,13 +18,14 @@ use crate::client::session::Session;
 use crate::client::spool::{Spool, SpoolReader, not_kept};
 use crate::client::values::read_duration;
 use crate::db::class::{StatementClass, statement as tokens};
+use crate::db::scan::contains;
 
 /// Help text below the options.
 const DETAILS: &str = "\
 Prints what each statement changed, and the rows of RETURNING. With json or jsonl that is an object,
 as {\"last_insert_id\":4,\"rows_affected\":1}; with csv, tsv, list and insert it goes to standard error.
 Several statements run one after the other, also after one that failed, unless --transaction is given.
-PRAGMA foreign_keys sets the cluster. Only the OFF that opens a dump on standard input ends with it.
+PRAGMA foreign_keys sets the cluster, except with --transaction or at the start of a piped dump.
 Standard input of over 64 MiB, or a dump that writes sqlite_schema, runs as with `script`.
 
   quorlite execute 'INSERT INTO users(name, zip) VALUES(?, ?)' Ann 01234
@@ -66,13 +67,16 @@ struct ExecuteRequest {
     classes: Vec<StatementClass>,
     /// The pragmas, and the first of the other statements.
     outline: Vec<InputStatement>,
+    /// Whether a statement fills a table from a query.
+    copies_rows: bool,
 }
 
 impl ExecuteRequest {
-    /// Whether it opens with `PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;`, as every dump does.
-    fn opens_like_dump(&self) -> bool {
+    /// Every dump opens with `PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;`, and lists its rows.
+    fn may_be_dump(&self) -> bool {
         matches!(self.classes[..], [StatementClass::ForeignKeys(false), StatementClass::Begin, ..])
             && tokens(&self.outline[1].sql).any(|token| token.is_word("TRANSACTION"))
+            && !self.copies_rows
     }
 
     /// Whether it is a dump that our server takes only in other ways.
@@ -124,7 +128,7 @@ impl ExecuteCommand {
 
     fn request(&self, text: &Spool, values: &str) -> Result<ExecuteRequest, Failure> {
         let (mut body, mut classes, mut outline) = (Spool::new(), Vec::new(), Vec::new());
-        let (mut fits, mut has_other) = (Ok(()), false);
+        let (mut fits, mut has_other, mut copies_rows) = (Ok(()), false, false);
         source::split(&mut SpoolReader::new(text), self.pragmas(), &mut |statement| {
             query::check_single(classes.len() + 1, &self.parameters)?;
             if fits.is_ok() {
@@ -132,13 +136,14 @@ impl ExecuteCommand {
             }
             SqlBatch::write(&mut body, classes.len(), &statement.sql, values).map_err(not_kept)?;
             classes.push(statement.class);
+            copies_rows = copies_rows || fills_table_from_query(&statement);
             if statement.class.is_pragma() || !std::mem::replace(&mut has_other, true) {
                 outline.push(statement);
             }
             Ok(())
         })?;
         body.write_all(b"]").map_err(not_kept)?;
-        fits.map(|()| ExecuteRequest { body, classes, outline })
+        fits.map(|()| ExecuteRequest { body, classes, outline, copies_rows })
     }
 
     fn send(
@@ -147,7 +152,7 @@ impl ExecuteCommand {
         style: &RowStyle,
         request: &ExecuteRequest,
     ) -> Result<(), Failure> {
-        let ExecuteRequest { body, classes, outline } = request;
+        let ExecuteRequest { body, classes, outline, .. } = request;
         let mut url_parameters = Vec::new();
         self.printing.add_to(style, &mut url_parameters);
         let flags = [(self.queue, "queue"), (self.wait, "wait"), (self.use_reserve, "use_reserve")];
@@ -158,7 +163,7 @@ impl ExecuteCommand {
         }
         let options = SendOptions::new(self.errors(), SqlRoute::Execute, &url_parameters);
         // A migration may turn the keys off in one call, and drop a parent table in the next.
-        let pragmas = if request.opens_like_dump() { self.pragmas() } else { PragmaRule::Typed };
+        let pragmas = if request.may_be_dump() { self.pragmas() } else { PragmaRule::Typed };
         let mut sender = StatementSender::new(pragmas).with_key(&self.once);
         let count = classes.len();
         let replies = (sender.send_body(session, (body, count), outline, options)?, count);
@@ -186,6 +191,17 @@ impl ExecuteCommand {
         let object = format!("{{\"sequence_number\":{number}}}");
         say(session, style.format, &format!("sequence number {number}"), &object)
     }
+}
+
+/// The counters of AUTOINCREMENT do not count, because `diff --sql` sets them with a query.
+fn fills_table_from_query(statement: &InputStatement) -> bool {
+    let words = || tokens(&statement.sql);
+    let may_fill = match statement.class {
+        StatementClass::Insert => !words().take(3).any(|token| token.is_word("sqlite_sequence")),
+        StatementClass::Create => words().take(3).any(|token| token.is_word("TABLE")),
+        _ => false,
+    };
+    may_fill && contains(&statement.sql, "select") && words().any(|token| token.is_word("SELECT"))
 }
 
 /// Prints the change summary, on stderr if it would corrupt the output format.

@@ -45,8 +45,9 @@ impl NodeFacts {
             "node {} leads without committed entries that this node has. A data directory was \
              probably restored from a disk image. To save the data of this node in a file and join \
              that cluster, run `{}`. To keep the data of this node instead, stop the nodes of that \
-             cluster and start this node's other voters. If they are gone for good, run `{}`, and \
-             `quorlited forget DIR` on each stopped node before it joins again",
+             cluster and start this node's other voters. If they are gone for good, run `{}`. If a \
+             stopped node then cannot rejoin, save its data with `quorlited rescue DIR FILE`, and \
+             run `quorlited forget DIR` there",
             leader.member.id,
             advice!("quorlite rejoin -H {}", self.own.http_address),
             advice!("quorlite takeover -H {}", self.own.http_address)
