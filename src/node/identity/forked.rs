@@ -1,4 +1,4 @@
-//! Decides from the answers of other nodes which side of a fork gives way. It does no I/O.
+//! Decides from the answers of other nodes which side of a fork must rejoin. It does no I/O.
 
 use std::collections::BTreeSet;
 

@@ -18,7 +18,7 @@
 //! | `commands`, `rules` | `takeover` and `rejoin`: accepting them, and the pure checks |
 //! | `removal` | pure: whether a takeover is void, because its node had been removed |
 //! | `stalemate` | pure: why the voters that answer cannot elect a leader |
-//! | `forked` | pure: whether a leader is on the other side of a fork, and which side gives way |
+//! | `forked` | pure: whether a leader is on the other side of a fork, and which side rejoins |
 //! | `files` | the state on disk |
 //!
 //! `joining` gets a node into the cluster once it is decided that it joins one.

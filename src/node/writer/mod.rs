@@ -22,6 +22,7 @@ mod cluster_state;
 mod compaction;
 mod deposed;
 mod detaching;
+mod differences;
 mod disk_space;
 mod entry;
 mod entry_bodies;
