@@ -12,7 +12,7 @@
 //! Each repetition makes keys of its own, because it may keep fewer members.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -75,8 +75,6 @@ pub(super) enum RekeyError {
         "the keys are not replaced everywhere yet: repeat this command on this box. Node {0}: {1}"
     )]
     Unfinished(String, SetupError),
-    #[error("nothing was changed: name the members that you still have in -keep or -off")]
-    Declined,
     #[error("{0} is damaged: remove it, and repeat this command")]
     Damaged(PathBuf),
     #[error(transparent)]
@@ -130,7 +128,7 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String
     let (found, absent) = survey(&own, kept, &find)?;
     let removed = own.report.members.iter().filter(|it| !kept.all.contains(&it.id));
     let removed: String = removed.map(member_line).collect();
-    confirm_removal(&removed)?;
+    announce_removal(&removed);
     let unwritten = drain_queues(&found)?;
 
     let [admin, node] = [NewSecret::password(), NewSecret::password()];
@@ -221,23 +219,14 @@ fn survey(
     Ok((found, absent))
 }
 
-/// A replica is easily forgotten. A script cannot answer, so it is only told.
-fn confirm_removal(members: &str) -> Result<(), RekeyError> {
-    if members.is_empty() {
-        return Ok(());
+/// A read replica is easily forgotten. This asks no question, because a script may run on a
+/// terminal, and a removed member can join again.
+fn announce_removal(members: &str) {
+    if !members.is_empty() {
+        let text = format!("These members are not named, so they will be removed:\n{members}");
+        // An error on stderr cannot be reported anywhere.
+        io::stderr().write_all(text.as_bytes()).ok();
     }
-    let asks = io::stdin().is_terminal() && io::stderr().is_terminal();
-    let question = if asks { "Remove them? [y/N] " } else { "" };
-    let text =
-        format!("These members are not named, so they will be removed:\n{members}{question}");
-    // An error on stderr cannot be reported anywhere.
-    io::stderr().write_all(text.as_bytes()).ok();
-    let mut answer = String::new();
-    let is_yes = |answer: &str| ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
-    if !asks || (io::stdin().read_line(&mut answer).is_ok() && is_yes(&answer)) {
-        return Ok(());
-    }
-    Err(RekeyError::Declined)
 }
 
 /// Returns a line for each member that still has queued writes. That is no reason to stop: after an

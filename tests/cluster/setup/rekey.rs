@@ -143,24 +143,14 @@ fn nothing_of_a_lost_leader_is_admitted_and_a_member_that_was_off_comes_back() {
 }
 
 #[test]
-fn a_forgotten_replica_is_named_before_anything_changes() {
+fn a_forgotten_replica_is_named_and_a_terminal_is_asked_nothing() {
     let ([first, replica], _) = boxes(1);
     let (before, rekey) = (first.keys(), first.rekey("0"));
     let words = std::iter::once(rekey.get_program()).chain(rekey.get_args());
     let words: Vec<_> = words.map(|word| format!("'{}'", word.display())).collect();
-    let ask = |answer: &str, status: i32| {
-        let mut terminal =
-            Pty::start_under(first.scratch.path(), &["sh", "-c", &words.join(" ")], &[]);
-        terminal.expect(&format!("1 at {}, a read replica", replica.http));
-        terminal.expect("Remove them?");
-        assert_eq!(first.keys(), before);
-        terminal.press(answer);
-        terminal.ends(status);
-    };
-    ask("\n", 1);
-    assert_eq!(first.keys(), before);
-    replica.has_the_data();
-    ask("y\n", 0);
+    let mut terminal = Pty::start_under(first.scratch.path(), &["sh", "-c", &words.join(" ")], &[]);
+    terminal.expect(&format!("1 at {}, a read replica", replica.http));
+    terminal.ends(0);
     assert_ne!(first.keys(), before);
 }
 
