@@ -218,6 +218,12 @@ impl RestoreCommand {
                 comparison.spared_rows
             ));
         }
+        for table in plan.directly_changed_sums() {
+            warn(format_args!(
+                "the sums in {table} were also changed directly since the backup. Those changes \
+                 stay, and the triggers apply the restored rows on top of them, so check the sums"
+            ));
+        }
         for child in cascaded {
             session.terminal.remark(format_args!(
                 "{child} lacks rows of the file too, which a cascade may have deleted; --table \

@@ -11,6 +11,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use super::derived::{DerivedColumn, count_in};
 use super::error::{IndexAdvice, TableRestoreRefusal};
 use super::indexes::is_mirror;
+use super::restore_sums::SumDifference;
 use super::restore_tables::TableRestorePlanner;
 use crate::compare::rows;
 use crate::compare::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
@@ -196,7 +197,10 @@ impl TableRestorePlanner<'_> {
                     && source != target
                     && !all.replaces("table", target)
                     && all.can_follow(source, target)
-                    && *explained.entry(target.clone()).or_insert_with(|| self.is_explained(target))
+                    && *explained
+                        .entry(target.clone())
+                        .or_insert_with(|| self.explain_difference(target))
+                        != SumDifference::Unexplained
                 {
                     followed.push((target.clone(), derived.conflict_message()));
                     continue;

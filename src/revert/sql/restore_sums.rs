@@ -4,6 +4,10 @@
 //! and a migration lose rows without firing any. So the triggers run on a scratch copy of the
 //! file's table, for all rows that have gone or come since. That must give the live values in each
 //! row that the restore would reach.
+//!
+//! If it does not, either the triggers did not fire or a statement has changed the sum directly, as
+//! a stocktaking does. SQLite's schema version tells the two apart: while nothing was dropped, the
+//! triggers have fired, so the restored rows are added on top of the direct change.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +24,17 @@ use crate::compare::{self, DiffError, Purpose, rows};
 use crate::db::dump::literal::quote_name;
 use crate::db::untrusted::harden;
 
+/// Why a table that triggers keep differs from the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SumDifference {
+    /// The triggers account for all of it.
+    FromTriggers,
+    /// The triggers have fired, and other statements have changed the sums too.
+    AlsoChangedDirectly,
+    /// The rows that come back might count twice.
+    Unexplained,
+}
+
 /// What is compared in a table that triggers keep. Columns are quoted.
 struct KeptTable<'t> {
     name: &'t str,
@@ -30,13 +45,26 @@ struct KeptTable<'t> {
 }
 
 impl TableRestorePlanner<'_> {
-    /// Whether the triggers explain how `target` differs from the file. A replay that fails proves
-    /// nothing.
-    pub(super) fn is_explained(&self, target: &str) -> bool {
-        let checked = self
-            .find_kept(target)
-            .and_then(|kept| kept.map_or(Ok(true), |kept| self.replay(&kept)));
-        checked.unwrap_or(false)
+    /// Finds out why `target` differs from the file. A replay that fails proves nothing.
+    pub(super) fn explain_difference(&self, target: &str) -> SumDifference {
+        let checked = self.find_kept(target).and_then(|kept| {
+            kept.map_or(Ok(SumDifference::FromTriggers), |kept| self.replay(&kept))
+        });
+        checked.unwrap_or(SumDifference::Unexplained)
+    }
+
+    /// Whether the schema versions leave no room for a table or trigger that was dropped and
+    /// created again. That takes two increments, and each new object takes at least one.
+    fn has_only_gained_objects(&self) -> Result<bool, DiffError> {
+        let (live, file) = (&self.all.old, &self.all.new);
+        let version = |connection: &Connection| {
+            connection.pragma_query_value(None, "schema_version", |row| row.get::<_, i64>(0))
+        };
+        let increments = version(&live.connection)? - version(&file.connection)?;
+        let added = live.objects.iter().filter(|one| file.find(&one.kind, &one.name).is_none());
+        let unaccounted = increments - i64::try_from(added.count()).unwrap_or(i64::MAX);
+        // VACUUM increments the version too, either in the database or in the backup.
+        Ok(unaccounted.abs() <= 1)
     }
 
     /// `None` if the file has nothing in that table that could count twice.
@@ -78,7 +106,7 @@ impl TableRestorePlanner<'_> {
         Ok(Some(KeptTable { name, key, sums: sums.into_iter().collect() }))
     }
 
-    fn replay(&self, kept: &KeptTable<'_>) -> Result<bool, DiffError> {
+    fn replay(&self, kept: &KeptTable<'_>) -> Result<SumDifference, DiffError> {
         let (scratch, table) = (self.copy_from_file(kept.name)?, quote_name(kept.name));
         let (key, sums) = (staged("", kept.key.len()).join(","), &kept.sums);
         let named = kept.key.iter().enumerate().map(|(at, column)| format!("{column} c{at}"));
@@ -88,26 +116,48 @@ impl TableRestorePlanner<'_> {
         let is_whole = self.all.purpose == Purpose::Restore && !sums.is_empty();
         let is_undone =
             |source: &str, is_lost: bool| self.tables.contains(source) && (is_lost || is_whole);
-        self.fire(&scratch, kept.name, is_undone)?;
+        self.fire(&scratch, kept.name, |source, is_lost| is_lost && is_undone(source, is_lost))?;
+        scratch.execute_batch(&format!("CREATE TEMP TABLE quorlite_after_loss AS {replayed}"))?;
+        self.fire(&scratch, kept.name, |source, is_lost| !is_lost && is_undone(source, is_lost))?;
         scratch.execute_batch(&format!(
             "CREATE TEMP TABLE quorlite_reached AS {file} EXCEPT {replayed}"
         ))?;
         self.fire(&scratch, kept.name, |source, is_lost| !is_undone(source, is_lost))?;
-        let differs = |sum: &String| {
-            format!(
-                " OR abs(total(quorlite_side*{sum}))
-                   >max(typeof({sum})='real')*{ROUNDING_MAX:e}*max(1,total(abs({sum})))"
-            )
+        // Whether the sums of a row differ between the states that `weight` adds and subtracts.
+        let differs = |weight: &str| {
+            let each = sums.iter().map(|sum| {
+                format!(
+                    " OR abs(total(({weight})*{sum}))
+                       >max(typeof({sum})='real')*{ROUNDING_MAX:e}*max(1,total(abs(({weight})*{sum})))"
+                )
+            });
+            format!("(0{})", each.collect::<String>())
         };
+        let weight = |plus: &str, minus: &str| {
+            format!("(quorlite_side IN({plus}))-(quorlite_side IN({minus}))")
+        };
+        let unexplained = weight("'live'", "'replayed'");
+        // A sum that was corrected by hand for the lost rows already includes them.
+        let lacks_lost_rows = differs(&weight("'live','after loss'", "'replayed','file'"));
+        let has_moved = differs(&weight("'live'", "'file'"));
         let sql = format!(
-            "SELECT 1 FROM (SELECT 0 quorlite_side,* FROM quorlite_reached
-               UNION ALL SELECT 1,* FROM ({live}) UNION ALL SELECT -1,* FROM ({replayed}))
-             GROUP BY {key}
-             HAVING max(quorlite_side=0) AND max(quorlite_side=1) AND (total(quorlite_side)>0{})",
-            sums.iter().map(differs).collect::<String>()
+            "SELECT min(is_direct) FROM (
+               SELECT total({unexplained})=0 AND {lacks_lost_rows} AND {has_moved} is_direct
+               FROM (SELECT 'reached' quorlite_side,* FROM quorlite_reached
+                 UNION ALL SELECT 'live',* FROM ({live})
+                 UNION ALL SELECT 'replayed',* FROM ({replayed})
+                 UNION ALL SELECT 'file',* FROM ({file})
+                 UNION ALL SELECT 'after loss',* FROM quorlite_after_loss)
+               GROUP BY {key}
+               HAVING max(quorlite_side='reached') AND max(quorlite_side='live')
+                 AND (total({unexplained})>0 OR {}))",
+            differs(&unexplained)
         );
-        let is_unexplained = scratch.prepare(&sql)?.exists([])?;
-        Ok(!is_unexplained)
+        Ok(match scratch.query_row(&sql, [], |row| row.get(0))? {
+            None => SumDifference::FromTriggers,
+            Some(true) if self.has_only_gained_objects()? => SumDifference::AlsoChangedDirectly,
+            Some(_) => SumDifference::Unexplained,
+        })
     }
 
     /// A temporary database with the live definition of a table and the rows of the file. Triggers

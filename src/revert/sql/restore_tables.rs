@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::error::TableRestoreRefusal;
 use super::plan::RevertPlan;
+use super::restore_sums::SumDifference;
 use super::script::RevertOptions;
 use crate::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 use crate::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
@@ -18,7 +19,7 @@ pub(super) struct TableRestorePlanner<'r> {
     pub(super) files: [&'r Path; 2],
     options: &'r RevertOptions,
     /// See [`RevertOptions::explained`].
-    pub(super) explained: BTreeMap<String, bool>,
+    pub(super) explained: BTreeMap<String, SumDifference>,
     /// The tables that come from the file.
     pub(super) tables: BTreeSet<String>,
     /// The tables in which a row keeps values that the file lacks.
@@ -69,6 +70,13 @@ impl RevertPlan {
     /// Why the restore must not run.
     pub(crate) fn refusal(&self) -> Option<&str> {
         self.preview.restore.refusal.as_deref()
+    }
+
+    /// The tables whose sums follow the restored rows, although they were also changed directly.
+    pub(crate) fn directly_changed_sums(&self) -> impl Iterator<Item = &String> {
+        self.preview.restore.followed.iter().filter(|table| {
+            self.options.explained.get(*table) == Some(&SumDifference::AlsoChangedDirectly)
+        })
     }
 
     /// The other tables that lack rows of the file, and in which a cascade from a table that gets

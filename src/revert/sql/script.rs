@@ -73,9 +73,9 @@ pub(crate) struct RevertOptions {
     /// Not the user's choice: no trigger may spare the rebuild of a full-text index. With one, a row
     /// that a constraint refuses would end the script instead of being listed.
     pub(crate) rebuilds_indexes: bool,
-    /// Not the user's choice: whether triggers explain how a table differs from the file of a
+    /// Not the user's choice: why a table that triggers keep differs from the file of a
     /// restore. Only the first plan can tell, because later ones read a patched file.
-    pub(crate) explained: BTreeMap<String, bool>,
+    pub(crate) explained: BTreeMap<String, super::restore_sums::SumDifference>,
 }
 
 impl RevertOptions {

@@ -428,6 +428,41 @@ fn no_row_counts_twice_in_a_sum() {
 }
 
 #[test]
+fn a_direct_change_of_a_sum_stays_unless_rows_might_count_twice() {
+    let fixture = RowsFixture::new();
+    fixture.write(&format!(
+        "{CHAIN}{ITEM_TRIGGERS} INSERT INTO c(id) VALUES(1); INSERT INTO o(c) VALUES(1), (1);
+         INSERT INTO i(o, cents) VALUES(1, 100), (2, 7)"
+    ));
+    let begin = |since: &str| {
+        quorlite(&fixture.0, &["backup", "file"]).run().expect();
+        fixture.write(since);
+    };
+    let totals = || fixture.0.value("SELECT group_concat(total) FROM o");
+    let fee = "DELETE FROM i WHERE o = 1; UPDATE o SET total = total + 5 WHERE id = 1";
+    for (since, options, expected) in [
+        (fee.to_owned(), "--table i", "105,7"),
+        (format!("{fee}; INSERT INTO i(o, cents) VALUES(1, 20)"), "--table i", "110,7"),
+        (format!("{fee}; CREATE INDEX n ON c(n); VACUUM"), "--table i --only-missing", "115,7"),
+    ] {
+        begin(&since);
+        let ran = restore(&fixture.0, &words(options));
+        assert!(ran.stderr.contains("the sums in o were also changed directly"), "{ran:?}");
+        ran.expect();
+        assert_eq!(totals(), expected, "{since}");
+    }
+    let corrected = "DELETE FROM i WHERE o = 1; UPDATE o SET total = total + 100 WHERE id = 1";
+    begin(corrected);
+    fixture.restores("--table i");
+    assert_eq!(totals(), "115,7");
+
+    begin(&format!("{corrected}; INSERT INTO i(o, cents) VALUES(1, 20)"));
+    fixture.refuses("--table i --only-missing", "keeps o.total");
+    begin(&format!("DROP TRIGGER i1; DROP TRIGGER i2; {fee}; {ITEM_TRIGGERS}"));
+    fixture.refuses("--table i --only-missing", "keeps o.total");
+}
+
+#[test]
 fn a_missing_row_gives_way_to_what_triggers_say_of_newer_rows() {
     let fixture = RowsFixture::new();
     let since = "DELETE FROM t; INSERT INTO t(k) VALUES(1)";
