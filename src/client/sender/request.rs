@@ -62,6 +62,12 @@ impl StatementSender {
         parameters.push(CODES.to_owned());
         let warn = |session: &Session, response: &ServerResponse| {
             print_warnings(session, response, may_turn_keys_off);
+            if keeps_keys && response.header(FOREIGN_KEYS_HEADER) == Some("on") {
+                session.terminal.remark(
+                    "foreign keys are on again, because the PRAGMA foreign_keys=OFF of a dump ends \
+                     with it. To leave them off for later calls, send that pragma by itself",
+                );
+            }
         };
         if self.once.is_on() && !is_read {
             let target = with_query(route.path(), &parameters);

@@ -57,7 +57,7 @@ fn client_loads(arguments: &[&str], input: &str) {
     let server = with_keys();
     let ran = quorlite(&server, arguments).input(input).run();
     assert_eq!(ran.status, Some(0), "{ran:?}");
-    assert_loaded(&server, ran.stderr.contains("foreign"));
+    assert_loaded(&server, ran.stderr.contains("turned foreign keys off"));
 }
 
 fn route_loads(target: &str, body: &impl ToString) {
