@@ -351,6 +351,11 @@ pub(super) fn start_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     streams::start(File::open(path)?, bytes_max)
 }
 
+/// Whether `path` is a readable regular file that begins with these bytes.
+pub(super) fn starts_with(path: &Path, magic: &[u8]) -> bool {
+    fs::is_file(path) && start_of(path, magic.len() as u64).is_ok_and(|start| start == magic)
+}
+
 /// Metadata that changes if a file is replaced or modified: its inode, length and time.
 #[derive(PartialEq, Eq)]
 pub(super) struct InodeStamp((u64, u64), u64, (i64, i64));

@@ -1,7 +1,8 @@
 //! The sidecar `NAME.json` holds the metadata and hash of the backup NAME. `--json` prints it too.
 //!
 //! A sidecar is trusted only if it is readable and matches its file. A file of that name that is
-//! not a sidecar belongs to the user and is never touched. `sqlite3` writes a hidden one instead.
+//! not a sidecar belongs to the user and is never touched. `sqlite3` leaves no such file: it
+//! stores the sidecar in an extended attribute of the backup, or else in a hidden file.
 
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -20,6 +21,7 @@ use crate::db::mirror::beside;
 use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
 use crate::restore::hidden_sidecar::{self, FileIdentity};
+use crate::restore::sidecar_attribute::{SidecarAttribute, is_newer_than_sidecar};
 use crate::util::hex;
 use crate::util::streams;
 
@@ -81,7 +83,7 @@ pub(super) struct BackupForm {
 pub(super) enum SidecarPlace {
     #[default]
     Visible,
-    /// For scripts that count the files of a folder.
+    /// For scripts that expect only the backup. The file is used if an attribute cannot be.
     Hidden,
 }
 
@@ -101,13 +103,38 @@ impl SidecarPlace {
     }
 }
 
-/// Where the sidecar of this backup is. Without one, it is the visible place.
+/// Where the sidecar file of this backup is. Without one, it is the visible place.
 pub(super) fn path_of(backup: &Path) -> PathBuf {
     let visible = SidecarPlace::Visible.path_for(backup);
     if Sidecar::read_at(&visible).is_some() {
         return visible;
     }
     hidden_sidecar::find(backup).unwrap_or(visible)
+}
+
+/// Whether a program has written to a backup since its sidecar was stored.
+pub(super) fn was_edited(backup: &Path) -> bool {
+    match attribute_in_use(backup) {
+        Some(attribute) => attribute.is_outdated,
+        None => is_newer_than_sidecar(backup, &path_of(backup)),
+    }
+}
+
+/// Whether the backup has a valid sidecar `NAME.json`, which takes precedence over other places.
+pub(super) fn is_visible(backup: &Path) -> bool {
+    Sidecar::read_at(&SidecarPlace::Visible.path_for(backup)).is_some()
+}
+
+fn attribute_in_use(backup: &Path) -> Option<SidecarAttribute> {
+    if is_visible(backup) { None } else { SidecarAttribute::read(backup) }
+}
+
+/// How a message refers to the sidecar of this backup.
+pub(super) fn name_in_messages(backup: &Path) -> String {
+    match attribute_in_use(backup) {
+        Some(_) => "its sidecar attribute".to_owned(),
+        None => path_of(backup).display().to_string(),
+    }
 }
 
 /// Whether a sidecar's path may be overwritten: it is free, or holds a valid or damaged sidecar.
@@ -146,7 +173,10 @@ impl Sidecar {
 
     /// The sidecar of this backup, if there is one that can be read.
     pub(super) fn read(backup: &Path) -> Option<Sidecar> {
-        Sidecar::read_at(&path_of(backup))
+        match attribute_in_use(backup) {
+            Some(attribute) => Sidecar::parse(attribute.json.as_bytes()),
+            None => Sidecar::read_at(&path_of(backup)),
+        }
     }
 
     /// The sidecar in this file, whatever its name.
@@ -171,12 +201,20 @@ impl Sidecar {
         if found.map_err(unreadable)? {
             return Ok(Some(sidecar));
         }
-        let (shown, beside) = (backup.display(), path_of(backup));
+        let (shown, place) = (backup.display(), name_in_messages(backup));
+        let remedy = match attribute_in_use(backup) {
+            Some(_) => "use a copy from `cp` to accept it as it is".to_owned(),
+            None => format!("remove {place} if that was on purpose"),
+        };
         Err(Failure::bad_file(format!(
-            "{shown} is not the file that {0} describes: it has changed since it was taken \
-             (remove {0} if that was on purpose)",
-            beside.display()
+            "{shown} is not the file that {place} describes: it has changed since it was taken \
+             ({remedy})"
         )))
+    }
+
+    /// Stores the sidecar in an attribute of `backup`. Returns false if its file system cannot.
+    pub(super) fn write_attribute(&self, backup: &Path) -> bool {
+        SidecarAttribute::write(backup, &self.stored.to_string())
     }
 
     fn parse(text: &[u8]) -> Option<Sidecar> {

@@ -4,12 +4,13 @@
 //! backup of the client, and the client may be given one file of a target.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
 use super::catalogue::Catalogue;
 use super::hidden_sidecar;
+use super::sidecar_attribute::{SidecarAttribute, is_newer_than_sidecar};
 use crate::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, throttle};
 use crate::os::fs::{self, File};
 use crate::util::stop::Stop;
@@ -40,15 +41,36 @@ impl RecordedChecksum {
 
     /// Reads the sidecar of a file at a target, if it has one.
     pub(super) fn in_sidecar(backend: &dyn StorageBackend, backup: &str) -> Option<Self> {
-        // A command may give the backup itself for every name, and may work only once.
-        if backend.kind() == BackendKind::Command {
+        let visible = format!("{backup}.json");
+        match backend.kind() {
+            // A command may give the backup itself for every name, and may work only once.
+            BackendKind::Command => None,
+            BackendKind::Folder => Self::in_directory(backend, backup, &visible),
+            _ => Self::in_file(backend, backup, &visible),
+        }
+    }
+
+    /// Returns `None` for a backup that was edited after it was taken, such as a prepared seed.
+    fn in_directory(backend: &dyn StorageBackend, backup: &str, visible: &str) -> Option<Self> {
+        let path = PathBuf::from(backend.locate(backup));
+        let in_file = |name: &str| {
+            let recorded = Self::in_file(backend, backup, name)?;
+            Some((recorded, is_newer_than_sidecar(&path, backend.locate(name).as_ref())))
+        };
+        let in_attribute = || {
+            let attribute = SidecarAttribute::read(&path)?;
+            let SidecarFields { sha256, .. } = serde_json::from_str(&attribute.json).ok()?;
+            Some((Self { sha256, place: "its sidecar".to_owned() }, attribute.is_outdated))
+        };
+        let (recorded, was_written) = in_file(visible)
+            .or_else(in_attribute)
+            .or_else(|| in_file(hidden_sidecar::find(&path)?.file_name()?.to_str()?))?;
+        if was_written && recorded.matches(&path).is_ok_and(|is_same| !is_same) {
+            let place = recorded.place;
+            log::warn!("{backup} was edited after it was taken, so it differs from {place}");
             return None;
         }
-        Self::in_file(backend, backup, &format!("{backup}.json")).or_else(|| {
-            let path = (backend.kind() == BackendKind::Folder).then(|| backend.locate(backup))?;
-            let hidden = hidden_sidecar::find(path.as_ref())?;
-            Self::in_file(backend, backup, hidden.file_name()?.to_str()?)
-        })
+        Some(recorded)
     }
 
     fn in_file(backend: &dyn StorageBackend, backup: &str, name: &str) -> Option<Self> {

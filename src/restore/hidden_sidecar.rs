@@ -1,4 +1,5 @@
-//! Finds `.NAME.sidecar`, the sidecar of a backup that a script for `sqlite3` has made.
+//! Finds `.NAME.sidecar`, the sidecar of a backup that a script for `sqlite3` has made. It
+//! exists on file systems without extended attributes, and for all such backups of release 0.6.0.
 //!
 //! The script does not know of it, and renames, packs or removes the backup alone. So this sidecar
 //! records which file it describes. It follows that file within its folder, and does not count for

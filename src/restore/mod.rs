@@ -40,7 +40,8 @@
 //! | `succession` | which timelines a restore or a takeover has replaced |
 //! | `fetch`, `download` | getting the newest intact backup; unpacking one |
 //! | `checksum` | a sidecar at a target; a catalogue beside a local file |
-//! | `hidden_sidecar` | the sidecar of a backup that a script for `sqlite3` rotates |
+//! | `sidecar_attribute` | the sidecar of a backup that a script for `sqlite3` has made |
+//! | `hidden_sidecar` | the same on a file system without extended attributes |
 //! | `downloads` | the cache of one command's downloads |
 //! | `moment`, `zones` | times as people write them; time zones |
 //! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
@@ -88,6 +89,7 @@ mod rebuild;
 mod replaying;
 mod rivals;
 mod settings_file;
+pub(crate) mod sidecar_attribute;
 mod start_choice;
 pub(crate) mod store;
 mod stored_files;

@@ -156,7 +156,7 @@ pub(in crate::client) fn to_file(
     run_silently(path, &spec, SidecarPlace::Visible, session)
 }
 
-/// Like [`to_file`], but leaves one visible file, as `sqlite3` does.
+/// Like [`to_file`], but leaves only that file, as `sqlite3` does.
 pub(in crate::client) fn to_lone_file(path: &Path, session: &mut Session) -> Result<(), Failure> {
     run_silently(path, &PLAIN, SidecarPlace::Hidden, session)
 }

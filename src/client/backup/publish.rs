@@ -12,17 +12,20 @@
 //!
 //! A sidecar is never beside a file that it does not describe. The next run restores a missing one
 //! from its hidden name. If there is no old backup, the sidecar is renamed first,
-//! because a backup without one would never be pruned.
+//! because a backup without one would never be pruned. A sidecar in an extended attribute is
+//! renamed with its backup, so the steps for the new sidecar do not apply to it.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use super::destination::{FileDestination, FolderLock, PartFile};
 use super::preserve::{ExistingFile, PreservedFile};
 use super::temp_names::MODE;
 use crate::client::connection::ConnectionSettings;
 use crate::client::failure::Failure;
+use crate::client::interrupt::TempPath;
 use crate::client::sidecar::{Sidecar, SidecarPlace};
 use crate::client::terminal::{Terminal, warn};
 use crate::os::fs::{self, File};
@@ -37,7 +40,8 @@ pub(super) const OLD_SIDECAR: &str = ".json.old";
 struct PublishPaths<'a> {
     part: &'a Path,
     target: &'a Path,
-    new_sidecar: &'a Path,
+    /// `None` if the new sidecar is an attribute of the backup.
+    new_sidecar: Option<&'a Path>,
     sidecar: &'a Path,
     /// Where the old sidecar is. A command of the other kind has put it in the other place.
     present_sidecar: &'a Path,
@@ -68,26 +72,15 @@ impl PartFile {
         if found.as_ref().is_some_and(|found| !found.is_file()) {
             return Err(Failure::local_file(format!("{} is no regular file", target.display())));
         }
-        let what = || format!("set the permissions of {}", self.path().display());
-        let given = self.give_access(found.as_ref(), destination.folder());
-        let given = given.map_err(|error| failed(&what(), error))?;
-        let names = destination.temp_names(NEW_SIDECAR);
-        names.clear();
-        let (description, mut file) =
-            names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
-        // The sidecar gets the backup's permissions, plus owner access for the next run.
-        durable::sync(&self.file, self.path())
-            .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
-            .and_then(|()| file.write_all(sidecar.stored_in(place, self.path()).text().as_bytes()))
-            .and_then(|()| durable::sync(&file, description.path()))
-            .map_err(|error| failed("finish the copy", error))?;
+        let description =
+            self.finish_with_sidecar(destination, found.as_ref(), (sidecar, place))?;
         let part = self.path().to_owned();
         hidden_sidecar::tidy(destination.folder());
         let [own, other] = [place, place.other()].map(|it| it.path_for(target));
         let steps = PublishPaths {
             part: &part,
             target,
-            new_sidecar: description.path(),
+            new_sidecar: description.as_ref().map(TempPath::path),
             sidecar: &own,
             present_sidecar: if Sidecar::read_at(&other).is_some() { &other } else { &own },
             old_sidecar: &destination.temp_names(OLD_SIDECAR).free(),
@@ -104,8 +97,43 @@ impl PartFile {
             let what = format!("{} is replaced, but not described", target.display());
             Failure::local(what, &error)
         })?;
-        description.forget();
+        if let Some(description) = description {
+            description.forget();
+        }
         Ok(preserved.map(|preserved| preserved.path))
+    }
+
+    /// Sets the backup's permissions, writes its sidecar, and syncs both. Returns the sidecar's
+    /// temporary file, unless the sidecar is an attribute.
+    fn finish_with_sidecar(
+        &self,
+        destination: &FileDestination,
+        old: Option<&fs::Metadata>,
+        (sidecar, place): (&Sidecar, SidecarPlace),
+    ) -> Result<Option<TempPath>, Failure> {
+        let unfinished = |error| Failure::local("cannot finish the copy", &error);
+        let modified = backdate(self.path());
+        // This comes first, because the new permissions may not allow it.
+        let is_attribute = place == SidecarPlace::Hidden && sidecar.write_attribute(self.path());
+        let given = self.give_access(old, destination.folder()).map_err(|error| {
+            let what = format!("cannot set the permissions of {}", self.path().display());
+            Failure::local(what, &error)
+        })?;
+        let names = destination.temp_names(NEW_SIDECAR);
+        names.clear();
+        if is_attribute {
+            return durable::sync(&self.file, self.path()).map(|()| None).map_err(unfinished);
+        }
+        let (description, mut file) =
+            names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
+        // The sidecar gets the backup's permissions, plus owner access for the next run.
+        durable::sync(&self.file, self.path())
+            .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
+            .and_then(|()| file.write_all(sidecar.stored_in(place, self.path()).text().as_bytes()))
+            .map(|()| modified.map(|time| set_modified(description.path(), time)))
+            .and_then(|_| durable::sync(&file, description.path()))
+            .map_err(unfinished)?;
+        Ok(Some(description))
     }
 
     /// Sets who may read the new backup, and returns its metadata. It follows the old file only if
@@ -119,6 +147,20 @@ impl PartFile {
         }
         self.file.metadata()
     }
+}
+
+/// Moves the modification time of a file back by the smallest step, and returns the new time.
+///
+/// A backup that is newer than its sidecar counts as edited. File times advance in ticks of up to
+/// two seconds, so without this step an immediate edit could leave the time unchanged.
+fn backdate(path: &Path) -> Option<SystemTime> {
+    let time = fs::metadata(path).ok()?.modified().ok()? - Duration::from_nanos(1);
+    set_modified(path, time).then_some(time)
+}
+
+/// Returns false if the file system refuses. An edit is then only harder to recognise.
+fn set_modified(path: &Path, time: SystemTime) -> bool {
+    fs::on_path(path, || fs::UnwatchedFile::open(path)?.set_modified(time)).is_ok()
 }
 
 /// Gives a private file a mode and a group. If we may not use that group, no group gets access.
@@ -136,7 +178,11 @@ impl PublishPaths<'_> {
         if self.present_sidecar != self.sidecar {
             fs::remove_file(self.present_sidecar)?;
         }
-        fs::rename(self.new_sidecar, self.sidecar)?;
+        match self.new_sidecar {
+            Some(new) => fs::rename(new, self.sidecar)?,
+            // A hidden sidecar that is left from a removed backup would only be in the way.
+            None => drop(fs::remove_file(self.sidecar)),
+        }
         fs::rename(self.part, self.target).inspect_err(|_| drop(fs::remove_file(self.sidecar)))?;
         Ok((None, copies::sync_folder_of(self.target)))
     }
@@ -158,7 +204,8 @@ impl PublishPaths<'_> {
         }
         // The new backup stays in place even if a later step fails.
         let named = copies::sync_folder_of(self.target);
-        let is_described = named.and_then(|()| copies::rename(self.new_sidecar, self.sidecar));
+        let place_sidecar = |new| copies::rename(new, self.sidecar);
+        let is_described = named.and_then(|()| self.new_sidecar.map_or(Ok(()), place_sidecar));
         fs::remove_file(self.old_sidecar).ok();
         Ok((preserved, is_described))
     }

@@ -172,7 +172,10 @@ impl<'a> BackupFolder<'a> {
             // Remove the sidecar last: a backup without one would never be pruned.
             let described = sidecar::path_of(&backup.path);
             remove(&backup.path)?;
-            remove(&described)?;
+            // A sidecar in an attribute has gone with its backup.
+            if Sidecar::read_at(&described).is_some() {
+                remove(&described)?;
+            }
             pruning.removed.push(backup.path.clone());
         }
         for orphan in self.orphans.iter().filter(|orphan| !orphan.with_extension("").exists()) {

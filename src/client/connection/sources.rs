@@ -138,11 +138,11 @@ fn from_file(terminal: Terminal) -> Result<ConnectionArguments, Failure> {
     Ok(found)
 }
 
-/// The placeholder that the file names, and the file's own path.
+/// The value of `--placeholder` in the file, and the file's own path.
 pub(in crate::client) fn placeholder_in_file() -> Result<Option<(PathBuf, PathBuf)>, Failure> {
     let Some((text, path)) = read_file()? else { return Ok(None) };
     let path = std::path::absolute(&path).unwrap_or(path);
-    Ok(parse_lines(&text, &path)?.placeholder.map(|it| (path.with_file_name("").join(it), path)))
+    Ok(parse_lines(&text, &path)?.placeholder.map(|list| (list, path)))
 }
 
 fn read_file() -> Result<Option<(String, PathBuf)>, Failure> {

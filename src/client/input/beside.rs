@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::FilesBeside;
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar, SidecarPlace};
@@ -22,10 +23,20 @@ pub(in crate::client) fn described(path: &Path) -> PathBuf {
     if Sidecar::read(path).is_some() { path.to_owned() } else { followed(path) }
 }
 
-/// Returns the sidecar, if any. Fails if the backup does not match it.
-pub(super) fn check_sidecar(path: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
+/// Returns the sidecar if the backup matches it. `rule` decides whether a difference is a failure.
+pub(super) fn check_sidecar(
+    path: &Path,
+    rule: FilesBeside,
+    terminal: Terminal,
+) -> Result<Option<Sidecar>, Failure> {
     let backup = described(path);
-    let (found, place) = (Sidecar::read_verified(&backup, terminal)?, sidecar::path_of(&backup));
+    let found = match Sidecar::read_verified(&backup, terminal) {
+        Err(failure) if failure.status == Status::BadFile => {
+            return accept_change(&backup, rule, failure).map(|()| None);
+        }
+        found => found?,
+    };
+    let place = sidecar::path_of(&backup);
     let hidden = SidecarPlace::Hidden.path_for(&backup);
     if found.is_none() && place.exists() && sidecar::is_replaceable(&place) {
         let (place, backup) = (place.display(), backup.display());
@@ -42,18 +53,43 @@ pub(super) fn check_sidecar(path: &Path, terminal: Terminal) -> Result<Option<Si
     Ok(found)
 }
 
+/// Warns of a backup that differs from its sidecar if `rule` allows that, and fails otherwise.
+fn accept_change(backup: &Path, rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
+    // Nobody can be expected to remove a sidecar that they cannot see.
+    let allows_edits = rule != FilesBeside::Compare || !sidecar::is_visible(backup);
+    if allows_edits && sidecar::was_edited(backup) {
+        let (name, place) = (backup.display(), sidecar::name_in_messages(backup));
+        warn(format_args!(
+            "{name} was edited after it was taken, so it differs from {place}. It is used as it is \
+             now"
+        ));
+        return Ok(());
+    }
+    warn_or_fail(rule, failure)
+}
+
+fn warn_or_fail(rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
+    if rule != FilesBeside::Warn {
+        return Err(failure);
+    }
+    warn(format_args!("{failure}. It is used as it is now"));
+    Ok(())
+}
+
 /// For SQL that runs as a script. People edit dumps for that, so a change is no failure.
 pub(in crate::client) fn warn_of_changed_dump(path: &Path, terminal: Terminal) {
-    if path != Path::new("-")
-        && path.is_file()
-        && let Err(Failure { status: Status::BadFile, text, .. }) = check_sidecar(path, terminal)
-    {
-        warn(format_args!("{text}. It is run as it is now"));
+    if path != Path::new("-") && path.is_file() {
+        // The script itself reports a file that cannot be read.
+        check_sidecar(path, FilesBeside::Warn, terminal).ok();
     }
 }
 
 /// Fails if a scheduled backup does not match the catalogue in its folder.
-pub(super) fn check_catalogue(path: &Path, terminal: Terminal) -> Result<(), Failure> {
+pub(super) fn check_catalogue(
+    path: &Path,
+    rule: FilesBeside,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let Some(recorded) = RecordedChecksum::in_catalogue_beside(&followed(path)) else {
         return Ok(());
     };
@@ -61,11 +97,12 @@ pub(super) fn check_catalogue(path: &Path, terminal: Terminal) -> Result<(), Fai
     if recorded.matches(path).map_err(|error| Failure::unreadable(&name, &error))? {
         return Ok(());
     }
-    Err(Failure::bad_file(format!(
+    let text = format!(
         "{name} is not the file that {} describes: it has changed since it was taken (use a copy \
          of it in another folder if that was on purpose)",
         recorded.place
-    )))
+    );
+    warn_or_fail(rule, Failure::bad_file(text))
 }
 
 /// Fails if the WAL or the journal of a database still holds pages.

@@ -34,7 +34,13 @@ pub(super) const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 /// Whether a file must agree with the files beside it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FilesBeside {
+    /// Any difference is a failure.
     Compare,
+    /// A file that was edited after it was taken causes only a warning. For `.restore` and `.boot`,
+    /// whose scripts often correct a backup before they load it.
+    AllowEdits,
+    /// A wrong checksum causes only a warning. For a query, which changes nothing.
+    Warn,
     /// For `--no-verify`, and for single pages that a node proves by its own checksums.
     Ignore,
 }
@@ -87,8 +93,8 @@ impl CheckedInput {
         // Without a key, the failure need not wait until a large file is hashed.
         let lacks_key = input.was_encrypted && session.identities()?.is_empty();
         // This comes first, because a changed header would look like a wrong key.
-        if beside == FilesBeside::Compare && !lacks_key {
-            input.sidecar = input.compare(&start, session)?;
+        if beside != FilesBeside::Ignore && !lacks_key {
+            input.sidecar = input.compare(&start, beside, session)?;
         }
         if let Some(path) = input.path() {
             input.origin = ancestry::of_file(&described(path), input.sidecar.is_some());
@@ -100,15 +106,20 @@ impl CheckedInput {
         input.with_content(decrypt::copy(&input.name, reader, bytes, session)?)
     }
 
-    fn compare(&self, start: &[u8], session: &Session) -> Result<Option<Sidecar>, Failure> {
+    fn compare(
+        &self,
+        start: &[u8],
+        rule: FilesBeside,
+        session: &Session,
+    ) -> Result<Option<Sidecar>, Failure> {
         let Some(path) = self.path() else { return Ok(None) };
-        let sidecar = beside::check_sidecar(path, session.terminal)?;
+        let sidecar = beside::check_sidecar(path, rule, session.terminal)?;
         if self.is_database()? {
             beside::check_closed(path)?;
         }
         // A catalogue may be stale, so it does not overrule the checksums of gzip and age.
         if sidecar.is_none() && !self.was_encrypted && !start.starts_with(&GZIP) {
-            beside::check_catalogue(path, session.terminal)?;
+            beside::check_catalogue(path, rule, session.terminal)?;
         }
         Ok(sidecar)
     }

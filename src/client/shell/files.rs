@@ -94,7 +94,7 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Shel
 /// Here `-` is a file, because standard input has the commands.
 fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
     let raw = RawInput::at(path).map_err(|error| Failure::local(path.display(), &error))?;
-    CheckedInput::new(raw, FilesBeside::Compare, session)
+    CheckedInput::new(raw, FilesBeside::AllowEdits, session)
 }
 
 fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {

@@ -78,7 +78,7 @@ impl QueryCommand {
             }
             (_, Some(state)) => Some(state.open(session)?),
             (Some(file), None) => {
-                Some(LocalDatabase::unverified(file, FilesBeside::Compare, session)?)
+                Some(LocalDatabase::unverified(file, FilesBeside::Warn, session)?)
             }
             (None, None) => None,
         };

@@ -228,9 +228,12 @@ fn bad_keys_and_damaged_files_change_nothing() {
         }
     }
     fs::copy(fixture.at("out/a"), fixture.at("out/b")).unwrap();
-    for line in ["restore out/b", "query --in out/b VALUES(1)"] {
-        fixture.run(&format!("{line} --identity key")).fails(7, "is not the file that out/b.json");
-    }
+    fixture.run("restore out/b --identity key").fails(7, "is not the file that out/b.json");
+    let query = fixture.run("query --in out/b VALUES(1) --identity key");
+    assert!(
+        query.status == Some(0) && query.stderr.contains("differs from out/b.json"),
+        "{query:?}"
+    );
     for line in ["script out/a", "import out/a vault"] {
         fixture.run(line).fails(7, "quorlite restore --identity");
     }

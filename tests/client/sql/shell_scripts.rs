@@ -5,6 +5,8 @@ use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
 use rusqlite::Connection;
+use rustix::fs::{XattrFlags, setxattr};
+use serde_json::json;
 
 use crate::client::program::RunOutput;
 use crate::support::programs::client_program;
@@ -14,7 +16,19 @@ use crate::support::skipping::lacks;
 const ROWS: &str = "SELECT count(*) FROM t";
 
 /// Changes a value of `$f` in place, which only a checksum shows.
-const ROT: &str = "printf R | dd of=$f bs=1 seek=$(grep -abo roses $f | cut -d: -f1) conv=notrunc";
+const EDIT: &str = "printf R | dd of=$f bs=1 seek=$(grep -abo roses $f | cut -d: -f1) conv=notrunc";
+
+/// A write that would also work in an empty database.
+const RECREATE: &str = "'DROP TABLE IF EXISTS t; CREATE TABLE t(a)'";
+
+/// Like [`EDIT`], but keeps the modification time, as a failing disk does.
+fn rot() -> String {
+    format!("touch -r $f ~/time; {EDIT}; touch -r ~/time $f")
+}
+
+fn has_attributes(server: &Server) -> bool {
+    setxattr(server.scratch(), "user.test", b"", XattrFlags::empty()).is_ok()
+}
 
 fn shop() -> Server {
     let server = Server::fresh();
@@ -45,21 +59,57 @@ fn assert_ends(server: &Server, script: &str, status: i32, text: &str) {
 }
 
 #[test]
-fn a_second_name_is_refused() {
+fn a_second_name_that_may_be_a_scratch_database_is_refused() {
     let server = shop();
     for script in [
-        "sqlite3 a.db .tables; sqlite3 b.db 'DELETE FROM t'",
-        "x=$(timeout 600 sqlite3 a.db .tables | cat); (sqlite3 b.db 'DELETE FROM t'; :)",
-        "sqlite3 a.db .tables; sh -ec \"sqlite3 b.db 'DELETE FROM t'; :\"",
-        "sqlite3 a.db .tables; exec sqlite3 b.db 'DELETE FROM t'",
-        "sqlite3 b.db .tables; cd kept; sqlite3 b.db 'DELETE FROM t'",
+        "sqlite3 a.db .tables; sqlite3 b.db RECREATE",
+        "x=$(timeout 600 sqlite3 a.db .tables | cat); (sqlite3 b.db RECREATE; :)",
+        "sqlite3 a.db .tables; sh -ec \"sqlite3 b.db RECREATE; :\"",
+        "sqlite3 a.db .tables; exec sqlite3 b.db RECREATE",
+        "sqlite3 b.db .tables; cd kept; sqlite3 b.db RECREATE",
         "sqlite3 a.db .dump | sqlite3 b.db",
         "(sleep 0.3; sqlite3 a.db .dump) | cat | sqlite3 b.db",
         "(sleep 0.3; sqlite3 a.db 'SELECT 1') | sqlite3 b.db '.import /dev/stdin t'",
+        "sqlite3 a.db .tables; sqlite3 b.db 'DROP TABLE t'",
+        "sqlite3 a.db '.backup old'; sqlite3 b.db '.restore old'",
+        "sqlite3 a.db .tables; sqlite3 b.db 'PRAGMA user_version=3'",
+        "sqlite3 a.db .tables; sqlite3 b.db 'SELECT * FROM other' || sqlite3 b.db RECREATE",
+        "sqlite3 a.db .tables; sqlite3 b.db RECREATE || sqlite3 b.db 'DELETE FROM t'",
+        "sqlite3 a.db .tables; echo copy >b.db; sqlite3 b.db 'DELETE FROM t'",
     ] {
-        assert_ends(&server, script, 2, "b.db is a second database");
+        assert_ends(&server, &script.replace("RECREATE", RECREATE), 2, "b.db is a second database");
     }
     assert_eq!(server.value(ROWS), 1);
+}
+
+#[test]
+fn a_name_whose_first_call_needs_the_tables_of_the_cluster_means_the_cluster() {
+    let server = shop();
+    for call in [
+        "sqlite3 b.db 'INSERT INTO t VALUES(1)'; sqlite3 b.db 'CREATE TABLE u(a)'",
+        "cd kept; sqlite3 a.db 'PRAGMA journal_mode=WAL; BEGIN; INSERT INTO T VALUES(1); COMMIT'",
+        "cd $(mktemp -d); echo 'INSERT INTO main.t SELECT count(*) FROM u;' | sqlite3 a.db",
+    ] {
+        assert_ends(&server, &format!("sqlite3 a.db .tables; {call}"), 0, "taken for the cluster");
+    }
+    assert_eq!(server.value(ROWS), 4);
+}
+
+#[test]
+fn a_call_that_drops_or_replaces_data_names_the_placeholder_unless_one_is_set() {
+    let server = shop();
+    run(&server, "sqlite3 a.db '.backup old'; echo text >a.db; echo text >b:c.db").expect();
+    assert_ends(&server, "sqlite3 drill.db '.restore old'", 0, "quorlite undo");
+    for sql in [RECREATE, "'DELETE FROM t'", "'UPDATE t SET a = 1'", "'.restore old'"] {
+        assert_ends(&server, &format!("sqlite3 test.db {sql}"), 0, "QUORLITE_PLACEHOLDER");
+        let named = format!("QUORLITE_PLACEHOLDER=~/b:c.db sqlite3 b:c.db {sql}");
+        assert_eq!(run(&server, &named).stderr, "");
+    }
+    let ordinary = "sqlite3 a.db 'INSERT INTO t VALUES(1); DELETE FROM t WHERE a = 1'";
+    assert_eq!(run(&server, ordinary).stderr, "");
+    let two_names = "echo text >kept/b.db; export QUORLITE_PLACEHOLDER=$HOME/a.db:$HOME/kept/b.db
+        sqlite3 a.db 'CREATE TABLE u(a)'; sqlite3 kept/b.db 'CREATE TABLE v(a)' 'SELECT a FROM t'";
+    assert_eq!(run(&server, two_names).expect(), "roses\n");
 }
 
 #[test]
@@ -77,14 +127,14 @@ fn a_file_from_mktemp_is_refused_and_does_not_count_as_the_first() {
         "cd $(mktemp -d -t try.XXXXXX); f=a.db",
         "f=$TMPDIR/$(echo try.XXXXXX | tr X k)",
     ] {
-        let script = format!("{making}; sqlite3 $f 'DELETE FROM t' || sqlite3 ~/a.db .tables");
+        let script = format!("{making}; sqlite3 $f {RECREATE} || sqlite3 ~/a.db .tables");
         assert_ends(&server, &script, 0, "from mktemp");
     }
     let logged = "exec >said; f=$(mktemp -t try.XXXXXX); echo $f
         { sqlite3 $f 'DELETE FROM t'; :; } >/dev/null";
     assert_ends(&server, logged, 2, "from mktemp");
     let from_cron =
-        r#"sh -c 'cd $(mktemp -d -t try.XXXXXX); sqlite3 a.db "DELETE FROM t"; exit $?'"#;
+        r#"sh -c 'cd $(mktemp -d -t try.XXXXXX); sqlite3 a.db "DROP TABLE t"; exit $?'"#;
     assert_ends(&server, from_cron, 2, "from mktemp");
     assert_eq!(server.value(ROWS), 1);
 }
@@ -141,23 +191,32 @@ fn the_settings_file_names_the_placeholder_unless_the_variable_does() {
 }
 
 #[test]
-fn the_hidden_sidecar_follows_a_rotation() {
+fn the_sidecar_follows_a_rotation() {
     let server = shop();
     let nights = "cd kept; for night in 1 2 3 4; do
             sqlite3 a.db 'INSERT INTO t VALUES(1)' '.backup new'
             for step in '1 2' '0 1' 'new 0'; do mv $step 2>/dev/null || :; done
         done; echo *; for f in *; do quorlite query --in $f -f list 'SELECT count(*) FROM t'; done";
     assert_eq!(run(&server, nights).expect(), "0 1 2\n5\n4\n3\n");
-    let restore = "sqlite3 a.db \".restore $f\"";
-    assert_ends(&server, &format!("f=kept/2; {ROT}; {restore}"), 1, "has changed");
+    let (restore, rot) = ("sqlite3 a.db \".restore $f\"", rot());
+    assert_ends(&server, &format!("f=kept/2; {rot}; {restore}"), 1, "has changed");
     let packed = "cd kept; rm 2; sqlite3 a.db '.backup 0'; gzip 1; sqlite3 a.db '.backup 0'; ls -A";
-    assert_eq!(run(&server, packed).expect(), ".0.sidecar\n.1.sidecar\n0\n1.gz\n");
-    assert_ends(&server, &format!("cp -r kept usb; f=usb/0; {ROT}; {restore}"), 1, "has changed");
-    if fs::metadata(server.scratch()).unwrap().created().is_ok() {
-        let older = format!("f=kept/0; rm $f; gunzip <kept/1.gz >$f; {restore}");
-        assert_ends(&server, &older, 0, "has replaced the file");
-        assert_eq!(server.value(ROWS), 4);
-    }
+    let hidden = if has_attributes(&server) { "" } else { ".0.sidecar\n.1.sidecar\n" };
+    assert_eq!(run(&server, packed).expect(), format!("{hidden}0\n1.gz\n"));
+    assert_ends(&server, &format!("cp -a kept usb; f=usb/0; {rot}; {restore}"), 1, "has changed");
+}
+
+/// Release 0.6.0 wrote this form, and file systems without extended attributes still get it.
+#[test]
+fn a_hidden_sidecar_file_still_counts() {
+    let server = shop();
+    let hidden = r#"cd kept; quorlite -q backup b
+        sed 's/^{/{"identity": {"folder": 0, "inode": 0},/' b.json >.b.sidecar; rm b.json"#;
+    let rotten = format!("{hidden}; f=b; {}; sqlite3 a.db '.restore b'", rot());
+    assert_ends(&server, &rotten, 1, ".b.sidecar describes");
+    let replaced = run(&server, &format!("rm kept/b; {hidden}; sqlite3 a.db '.backup b'; ls -A"));
+    let expected = if has_attributes(&server) { "b\n" } else { ".b.sidecar\nb\n" };
+    assert_eq!(replaced.expect(), expected);
 }
 
 #[test]
@@ -165,7 +224,31 @@ fn each_kind_of_sidecar_replaces_the_other() {
     let script = "cd kept; quorlite -q backup b; sqlite3 a.db '.backup b'; echo $(ls -A)
         quorlite -q backup b; echo $(ls -A); rm b; sqlite3 a.db '.backup b'; echo $(ls -A)
         echo [] >b.json; sqlite3 a.db '.backup b'; cat b.json";
-    assert_eq!(run(&shop(), script).expect(), ".b.sidecar b\nb b.json\n.b.sidecar b\n[]\n");
+    let server = shop();
+    let lone = if has_attributes(&server) { "b" } else { ".b.sidecar b" };
+    assert_eq!(run(&server, script).expect(), format!("{lone}\nb b.json\n{lone}\n[]\n"));
+}
+
+#[test]
+fn an_edited_backup_is_used_with_a_warning() {
+    let server = shop();
+    let target =
+        json!({"version": 1, "type": "file", "sub": {"path": server.scratch().join("kept/b")}});
+    fs::write(server.scratch().join("target.json"), target.to_string()).unwrap();
+    for (backup, restore) in [
+        ("sqlite3 a.db '.backup kept/b'", "sqlite3 a.db '.restore kept/b'"),
+        ("sqlite3 a.db '.backup kept/b'", "quorlite restore kept/b"),
+        ("quorlite backup kept/b", "sqlite3 a.db '.restore kept/b'"),
+        ("quorlite backup kept/b", "echo .restore kept/b | quorlite --batch"),
+        ("quorlite backup kept/b", "echo .boot kept/b | quorlite --batch"),
+        ("quorlite backup kept/b", "quorlite restore --from target.json --newest-copy"),
+    ] {
+        server.execute(&["UPDATE t SET a = 'roses'"]);
+        let script = format!("rm -f kept/*; {backup}; f=kept/b; {EDIT}; {restore}");
+        assert_ends(&server, &script, 0, "was edited after it was taken");
+        assert_eq!(server.value("SELECT a FROM t"), "Roses", "{restore}");
+    }
+    assert_ends(&server, "quorlite restore kept/b", 7, "remove kept/b.json");
 }
 
 #[test]

@@ -190,7 +190,12 @@ fn client_diff_with_wal() {
 
 #[test]
 fn client_query() {
-    refuses_changed("backup app.db", "query --in app.db < SELECT v FROM t");
+    // A query changes nothing, and may be the only way to save some rows of a damaged backup.
+    let server = after_loss("backup app.db");
+    rot(&server.scratch().join("app.db"));
+    let ran = run(&server, "query --in app.db < SELECT v FROM t");
+    assert!(ran.stderr.contains("app.db.json"), "{ran:?}");
+    assert!(ran.expect().contains(ROTTEN));
 }
 
 #[test]

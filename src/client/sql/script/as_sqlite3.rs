@@ -13,6 +13,7 @@ use crate::client::sender::{InputStatement, PragmaRule};
 use crate::client::session::Session;
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::command_line::CommandLine;
+use crate::client::sql::sqlite3::guessed_names::GuessedName;
 use crate::client::sql::sqlite3::words::unsupported;
 use crate::client::sql::sqlite3::{copies, placeholder};
 use crate::client::terminal;
@@ -23,11 +24,12 @@ use crate::db::splitter::{Splitter, count_lines};
 
 /// Help text below the options.
 pub(super) const DETAILS: &str = "\
-One FILE means the cluster: the placeholder, a file with a line of text. Name
-it in QUORLITE_PLACEHOLDER, or with --placeholder=FILE in the settings file,
-~/.config/quorlite/config. The real sqlite3 gets all other files.
-Without a placeholder, the first FILE that a script names means the cluster.
-A second name, a backup and a file from mktemp are then refused.
+A FILE means the cluster if it is a placeholder: a file with a line of text.
+Name it in QUORLITE_PLACEHOLDER, or with --placeholder=FILE in the settings
+file, ~/.config/quorlite/config. Separate several names with colons.
+The real sqlite3 gets all other files.
+Always set a placeholder. Without one, even a scratch file such as test.db may
+mean the live cluster.
 Without SQL or dot-commands as arguments, it reads standard input.
 The options of the connection stand before the word sqlite3.
 
@@ -63,10 +65,12 @@ impl Sqlite3Command {
 
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let line = CommandLine::parse(&self.words)?;
-        placeholder::check_means_cluster(&line, &self.words, session.client.settings())?;
+        let guessed_name =
+            placeholder::check_means_cluster(&line, &self.words, session.client.settings())?;
         let rules = ScriptRules { keep_going: !line.bails, ..ScriptRules::default() };
         let mut runner = ScriptRunner::new(session, rules, PragmaRule::AsSqlite3);
         (runner.is_sqlite3, runner.is_read_only) = (true, line.is_read_only);
+        runner.guessed_name = guessed_name;
         runner.print_as_sqlite3();
         let ran = runner.run_command_line(&line);
         if ran.is_ok() && runner.sender.stream.is_open {
@@ -125,6 +129,7 @@ impl ScriptRunner<'_> {
         if let Some(failure) = refusal {
             return self.fail(statement.line, &failure);
         }
+        self.check_guessed_name(&statement)?;
         if class == StatementClass::Pragma
             && let Some(sql) = self.tuning.answer(&statement.sql)
         {
@@ -139,6 +144,20 @@ impl ScriptRunner<'_> {
         }
         self.pending.push(statement)?;
         if self.is_transaction_full() { self.send() } else { Ok(()) }
+    }
+
+    fn check_guessed_name(&mut self, statement: &InputStatement) -> Result<(), Failure> {
+        if self.guessed_name.as_ref().is_some_and(GuessedName::is_undecided) {
+            self.send()?;
+            // That may have shown an error earlier in the line.
+            if self.skips_line && statement.is_joined {
+                return Ok(());
+            }
+        }
+        let Some(mut name) = self.guessed_name.take() else { return Ok(()) };
+        let checked = name.check_statement(statement, &mut self.context());
+        self.guessed_name = Some(name);
+        checked
     }
 
     /// Why a statement must not go to the server.

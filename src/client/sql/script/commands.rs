@@ -7,6 +7,7 @@ use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::{LOSSLESS, RowFormat};
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::context::DotContext;
+use crate::client::sql::sqlite3::guessed_names::GuessedName;
 use crate::client::sql::sqlite3::words::{self, expected, unsupported};
 use crate::client::sql::sqlite3::{catalog, copies, dump, import, modes};
 use crate::client::terminal;
@@ -94,7 +95,10 @@ impl ScriptRunner<'_> {
             _ if uses_data && self.begun.is_some() && self.is_skipping => Ok(()),
             Some(DotAction::Format(run)) => self.set_format(run, words),
             Some(DotAction::Writes(_)) if self.is_read_only => Err(read_only()),
-            Some(DotAction::Reads(run) | DotAction::Writes(run)) => run(&mut self.context(), words),
+            Some(DotAction::Reads(run)) => run(&mut self.context(), words),
+            Some(DotAction::Writes(run)) => {
+                self.run_write(run, words, matches!(found, Some(("restore", ..))))
+            }
             Some(DotAction::Control(run)) => run(self, words),
             Some(DotAction::ReadFile) => match self.open_file(words) {
                 Ok(input) => return interpreter::run(self, input),
@@ -103,6 +107,20 @@ impl ScriptRunner<'_> {
         };
         self.flush()?;
         ran.or_else(|failure| self.fail_command(line, failure, is_setting))
+    }
+
+    fn run_write(
+        &mut self,
+        run: ContextCommand,
+        words: &[String],
+        is_restore: bool,
+    ) -> Result<(), Failure> {
+        self.guessed_name.as_ref().map_or(Ok(()), GuessedName::refuse_if_undecided)?;
+        run(&mut self.context(), words)?;
+        if is_restore && let Some(name) = &self.guessed_name {
+            name.warn_after_restore(self.session.client.settings());
+        }
+        Ok(())
     }
 
     pub(super) fn fail_command(

@@ -15,6 +15,7 @@ use super::level::ReadLevelOptions;
 use super::printing::PrintOptions;
 use super::source::{InputFile, SharedProgress};
 use super::sqlite3::bindings::ScriptParameters;
+use super::sqlite3::guessed_names::GuessedName;
 use super::sqlite3::modes::OutputMode;
 use super::sqlite3::redirect::Redirect;
 use super::sqlite3::tuning::Tuning;
@@ -89,6 +90,8 @@ struct ScriptRunner<'a> {
     /// Whether it follows the rules of `sqlite3`. Then `begun` stays `None`.
     is_sqlite3: bool,
     is_read_only: bool,
+    /// The file name of `sqlite3`, unless it is a placeholder.
+    guessed_name: Option<GuessedName>,
     session: &'a mut Session,
     input: Input,
     /// The line of the last item.
@@ -161,6 +164,7 @@ impl<'a> ScriptRunner<'a> {
             script,
             is_sqlite3: false,
             is_read_only: false,
+            guessed_name: None,
             session,
             input: Input::default(),
             line: 1,

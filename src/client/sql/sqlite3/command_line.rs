@@ -1,6 +1,6 @@
 //! Reads the command line of `sqlite3`. Options have one dash or two, and may stand anywhere.
 
-use super::first_name::InputUse;
+use super::guessed_names::InputUse;
 use super::modes::OutputMode;
 use super::placeholder;
 use super::words::unsupported;

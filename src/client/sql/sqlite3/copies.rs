@@ -7,7 +7,7 @@ use super::placeholder::path_and_query;
 use super::words::{check_no_options, expected, unsupported};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::input::{CheckedInput, SQLITE_MAGIC};
+use crate::client::input::{CheckedInput, FilesBeside, RawInput, SQLITE_MAGIC};
 use crate::client::output::CellValue;
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
@@ -100,7 +100,7 @@ pub(in crate::client::sql) fn restore(
     words: &[String],
 ) -> Result<(), Failure> {
     let path = file(context, words)?;
-    let source = CheckedInput::of(path, context.session)?;
+    let source = CheckedInput::new(RawInput::of(path)?, FilesBeside::AllowEdits, context.session)?;
     source.check_is_database()?;
     let sent = upload::send(context.session, "db/load", &source)?;
     let body = ResponseBody::of_success(sent.response, SideEffect::Some)?;

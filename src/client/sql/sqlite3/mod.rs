@@ -7,8 +7,7 @@
 //! |----------------|-------------------------------------------------|
 //! | `command_line` | the options of `sqlite3`                        |
 //! | `placeholder`  | which file names mean the cluster               |
-//! | `first_name`   | the first name that a script has used           |
-//! | `scratch`      | recognises the files of `mktemp`                |
+//! | `guessed_names` | the same without a placeholder; compatibility  |
 //! | `words`        | the arguments of a dot-command                  |
 //! | `context`      | what a dot-command can use                      |
 //! | `redirect`     | `.output` and `.once`                           |
@@ -31,14 +30,13 @@ pub(super) mod command_line;
 pub(super) mod context;
 pub(super) mod copies;
 pub(super) mod dump;
-mod first_name;
+pub(super) mod guessed_names;
 pub(super) mod import;
 pub(super) mod modes;
 pub(super) mod placeholder;
 mod reals;
 mod records;
 pub(super) mod redirect;
-mod scratch;
 pub(super) mod tuning;
 mod values;
 pub(super) mod words;

@@ -1,45 +1,66 @@
 //! Decides whether the file on the command line of `sqlite3` means the cluster.
 //!
-//! One name does: the placeholder. That file must be no database. Then the real `sqlite3` fails if
-//! it attaches it, and `rm` or a `cp` onto it is noticed.
-//!
-//! Without a placeholder, it is the first name that the script uses. Another name is then refused.
-//! The real `sqlite3` must not get it, because it may be the one that was meant for the cluster.
+//! The placeholders do: files that the user names for that purpose. A placeholder must be no
+//! database, so that the real `sqlite3` fails if it attaches it, and so that `rm` or a `cp` onto it
+//! is noticed. The real `sqlite3` gets all other files. Without placeholders, `guessed_names`
+//! decides.
 
 use std::borrow::Cow;
+use std::env;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, io};
 
 use percent_encoding::percent_decode_str;
 
 use super::command_line::CommandLine;
-use super::{first_name, scratch};
+use super::guessed_names::GuessedName;
 use crate::client::connection::{self, ConnectionSettings};
 use crate::client::failure::Failure;
 use crate::client::input::SQLITE_MAGIC;
-use crate::client::sidecar::Sidecar;
-use crate::client::{inspect, terminal};
+use crate::client::inspect;
 use crate::db::mirror::beside;
 use crate::os::fs;
-use crate::os::script::CallingScript;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
-
-const WAY_OUT: &str = "name the cluster's file in QUORLITE_PLACEHOLDER, as `quorlite help sqlite3` \
-                       shows. The real sqlite3 then gets all other files";
 
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 
 /// SQLite takes a shorter file for an empty database.
 const BYTES_MIN: usize = 2;
 
-struct NamedPlaceholder {
-    path: PathBuf,
-    /// The variable or the file that names it.
+struct Placeholders {
+    paths: Vec<PathBuf>,
+    /// The variable or the file that names them.
     source: String,
+}
+
+impl Placeholders {
+    fn read() -> Result<Option<Self>, Failure> {
+        if let Some(list) = env::var_os(VARIABLE).filter(|list| !list.is_empty()) {
+            return Ok(Some(Self::from_list(list.as_ref(), Path::new(""), VARIABLE.to_owned())));
+        }
+        Ok(connection::placeholder_in_file()?.map(|(list, file)| {
+            let source = format!("--placeholder in {}", file.display());
+            Self::from_list(&list, &file.with_file_name(""), source)
+        }))
+    }
+
+    /// `list` has colons between its paths, like `PATH`. The name of one file may contain a colon.
+    fn from_list(list: &Path, directory: &Path, source: String) -> Self {
+        let whole = directory.join(list);
+        let parts = env::split_paths(list).filter(|path| !path.as_os_str().is_empty());
+        let mut paths: Vec<_> = parts.map(|path| directory.join(path)).collect();
+        if paths.is_empty() || fs::is_file(&whole) {
+            paths = vec![whole];
+        }
+        Self { paths, source }
+    }
+
+    fn contain(&self, file: &Path) -> bool {
+        self.paths.iter().any(|path| is_same_file(file, path))
+    }
 }
 
 /// Splits a file's name into its path and the query of a URI (SQLite: uri.html).
@@ -51,96 +72,32 @@ pub(super) fn path_and_query(file: &str) -> (Cow<'_, str>, &str) {
     (percent_decode_str(path).decode_utf8_lossy(), query)
 }
 
-/// Reads are checked too: a script that looks at its backup must not get the cluster's answer.
+/// Fails if the call is not for the cluster. Returns the name if no placeholder confirms it.
 pub(in crate::client::sql) fn check_means_cluster(
     line: &CommandLine<'_>,
     words: &[String],
     settings: &ConnectionSettings,
-) -> Result<(), Failure> {
-    let Some(name) = &line.file else { return Ok(()) };
-    if let Some(NamedPlaceholder { path, source }) = placeholder()? {
-        let other = || Failure::usage(format!("{name} is not the file that {source} names"));
-        return is_same_file(name.as_ref(), &path).then_some(()).ok_or_else(other);
-    }
-    let refuse = |why: &str| {
-        Err(Failure::usage(format!("{name} {why}, so this call was not run: {WAY_OUT}")))
-    };
-    let path = resolved(name.as_ref());
-    let script = CallingScript::find(&|outer| passes_on(outer, words));
-    if fs::is_file(&path) && Sidecar::read(&path).is_some() {
-        return refuse("is a backup, not the cluster");
-    }
-    if scratch::is_from_mktemp(&path, script.as_ref()) {
-        return refuse("looks like a scratch file from mktemp, not the cluster");
-    }
-    // Such a script may empty its copy before it names the original.
-    let is_local = starts_with(&path, SQLITE_MAGIC);
-    if is_local
-        && script.iter().flat_map(CallingScript::texts).any(|it| it.lines().any(pipes_into_copy))
-    {
-        return refuse("is a local database, and the script pipes one database into another");
-    }
-    let script = script.ok_or_else(|| io::Error::other("/proc is missing"));
-    match script.and_then(|it| first_name::claim(&path, &it, line.input_use(), settings)) {
-        Ok(first) if resolved(&first) == path => {}
-        Ok(first) => {
-            let first = first.display();
-            return refuse(&format!(
-                "is a second database (the calls for {first} went to the cluster)"
-            ));
+) -> Result<Option<GuessedName>, Failure> {
+    let Some(name) = &line.file else { return Ok(None) };
+    match Placeholders::read()? {
+        Some(placeholders) if placeholders.contain(name.as_ref()) => Ok(None),
+        Some(Placeholders { source, .. }) => {
+            Err(Failure::usage(format!("{name} is not a file that {source} names")))
         }
-        Err(why) => terminal::warn(format_args!("every name means the cluster ({why}): {WAY_OUT}")),
+        None => GuessedName::check(name, line.input_use(), words, settings).map(Some),
     }
-    // This may be the file that the script has used until its move.
-    if is_local {
-        terminal::warn(format_args!(
-            "{name} is a local database, but this call goes to the cluster: {WAY_OUT}"
-        ));
-    }
-    Ok(())
-}
-
-/// Whether a script's line reads `sqlite3 ONE ... | sqlite3 OTHER`. The program may be a variable.
-fn pipes_into_copy(line: &str) -> bool {
-    let line = line.replace("||", " ").replace(['"', '{', '}', ';'], "");
-    let code = line.split('#').next().unwrap_or_default();
-    let mut files = code.split('|').filter_map(|command| {
-        let mut words = command.split_whitespace();
-        words.next().filter(|program| program.to_ascii_lowercase().contains("sqlite"))?;
-        // The value of an option would look like a file.
-        words.next().filter(|file| !file.starts_with('-'))
-    });
-    files.next().is_some_and(|first| files.any(|other| other != first))
-}
-
-/// Whether `outer` is the command line of a wrapper such as `timeout`. A script that only takes
-/// the name of its database is none.
-fn passes_on(outer: &[String], words: &[String]) -> bool {
-    let program = outer.strip_suffix(words).and_then(<[String]>::last);
-    program.is_some_and(|it| words.len() > 1 || it.ends_with("sqlite3"))
-}
-
-/// The absolute path without links, as far as it exists.
-fn resolved(path: &Path) -> PathBuf {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let real = path.ancestors().find_map(|start| {
-        let mut real = fs::canonicalize(start).ok()?;
-        real.extend(path.strip_prefix(start).ok()?);
-        Some(real)
-    });
-    real.unwrap_or(path)
 }
 
 /// Returns only if the call is for the cluster, or if it fails.
 pub(in crate::client::sql) fn pass_on_other_file(words: &[String]) -> Result<(), Failure> {
-    let Some(placeholder) = placeholder()? else { return Ok(()) };
-    check(&placeholder)?;
+    let Some(placeholders) = Placeholders::read()? else { return Ok(()) };
+    placeholders.paths.iter().try_for_each(|path| check(path, &placeholders.source))?;
     // Any word counts, because only the real program knows which of its options take a value.
     let is_ours = |word: &String| {
         matches!(word.as_str(), "-version" | "--version")
-            || is_same_file(Path::new(&*path_and_query(word).0), &placeholder.path)
+            || placeholders.contain(Path::new(&*path_and_query(word).0))
     };
-    if words.iter().any(is_ours) { Ok(()) } else { Err(become_sqlite3(words, &placeholder)) }
+    if words.iter().any(is_ours) { Ok(()) } else { Err(become_sqlite3(words, &placeholders)) }
 }
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
@@ -148,21 +105,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     one.is_some() && one == other
 }
 
-fn starts_with(path: &Path, magic: &[u8]) -> bool {
-    fs::is_file(path) && inspect::start_of(path, magic.len() as u64).is_ok_and(|it| it == magic)
-}
-
-fn placeholder() -> Result<Option<NamedPlaceholder>, Failure> {
-    if let Some(path) = env::var_os(VARIABLE).filter(|it| !it.is_empty()) {
-        return Ok(Some(NamedPlaceholder { path: path.into(), source: VARIABLE.to_owned() }));
-    }
-    Ok(connection::placeholder_in_file()?.map(|(path, file)| NamedPlaceholder {
-        path,
-        source: format!("--placeholder in {}", file.display()),
-    }))
-}
-
-fn check(NamedPlaceholder { path: placeholder, source }: &NamedPlaceholder) -> Result<(), Failure> {
+fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
     let why = if placeholder.is_relative() {
         "is relative, and a script may change its folder: give the full path"
     } else if !fs::is_file(placeholder) {
@@ -194,20 +137,18 @@ fn is_real_sqlite3(path: &Path) -> bool {
     let is_ours = |it: &Path| it.ends_with("quorlite") || it.ends_with("quorlited");
     fs::metadata(path).is_ok_and(|it| it.mode() & 0o111 != 0 && it.len() != own_bytes)
         && fs::canonicalize(path).is_ok_and(|it| !is_ours(&it))
-        && starts_with(path, ELF_MAGIC)
+        && inspect::starts_with(path, ELF_MAGIC)
 }
 
-fn become_sqlite3(
-    words: &[String],
-    NamedPlaceholder { path, source }: &NamedPlaceholder,
-) -> Failure {
+fn become_sqlite3(words: &[String], Placeholders { paths, source }: &Placeholders) -> Failure {
     let folders = env::var_os("PATH").unwrap_or_default();
     let mut programs = env::split_paths(&folders).map(|it| Path::new(".").join(it).join("sqlite3"));
     let Some(program) = programs.find(|it| is_real_sqlite3(it)) else {
+        let names: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
         return Failure::usage(format!(
             "only {} means the cluster ({source}). Another database needs the real sqlite3: \
              install it in a folder of PATH",
-            path.display()
+            names.join(" or ")
         ));
     };
     let error = Command::new(&program).args(words).exec();

@@ -1,0 +1,156 @@
+//! Remembers the file names that a running script has used, across its calls of `sqlite3`.
+//!
+//! A record is a symbolic link, because only one of two calls can create a link. The link
+//! `SPACE.RUN.CLUSTER` leads to the script's first name, and `SPACE.RUN.CLUSTER.NAME` says what
+//! another name means. A record counts while its script runs, and a later script removes it.
+//!
+//! Each run of a script has its own first name, which also binds the scripts that it starts. The
+//! commands typed in one terminal count as one script. In a pipeline, the call that writes comes
+//! first. So a script's first call waits for its piped input.
+
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, io};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
+use rustix::process::geteuid;
+use sha2::{Digest as _, Sha256};
+
+use crate::client::connection::ConnectionSettings;
+use crate::os::script::{self, CallingScript};
+use crate::os::{ancestors, fs};
+use crate::util::hex;
+
+/// A directory in memory avoids wear on an SD card. TMPDIR comes after these, because a script may change it.
+const PLACES: [&str; 2] = ["/dev/shm", "/tmp"];
+
+/// The wait for input of a call with other work to do first. Its writer may wait for that work.
+const FIRST_BYTE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The further wait for a pipe's end, in which `(echo ...; sqlite3 FILE .dump)` gets to its second
+/// command. A logger's pipe has no end.
+const END_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// When a call reads its standard input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::client::sql::sqlite3) enum InputUse {
+    First,
+    Later,
+    Never,
+}
+
+/// What the first statements for a name have shown.
+#[derive(Clone, Copy)]
+pub(super) enum NameMeaning {
+    Cluster,
+    Scratch,
+}
+
+/// The records of one script for one cluster.
+pub(super) struct NameRecords {
+    folder: PathBuf,
+    space: String,
+    cluster: String,
+    own_run: String,
+    /// The runs whose records count, the nearest first.
+    enclosing_runs: Vec<String>,
+}
+
+impl NameRecords {
+    pub(super) fn open(script: &CallingScript, settings: &ConnectionSettings) -> io::Result<Self> {
+        // A program that gives each job its own HOME keeps them apart on purpose.
+        let cluster = (&settings.nodes[0], &settings.socket, &settings.prefix, env::var_os("HOME"));
+        Ok(Self {
+            folder: private_folder()?,
+            space: short_hash(&ancestors::id_space().unwrap_or_default()),
+            cluster: short_hash(&format!("{cluster:?}")),
+            own_run: script.run(),
+            enclosing_runs: script.enclosing_runs().collect(),
+        })
+    }
+
+    /// Returns the script's first name. That is `path` if it has used none.
+    pub(super) fn claim_first(&self, path: &Path, input: InputUse) -> io::Result<PathBuf> {
+        // All commands of a pipeline start at once. The one that writes to it counts as the earlier.
+        let is_piped = fs::metadata("/proc/self/fd/0")
+            .is_ok_and(|input| input.file_type().is_fifo() || input.file_type().is_socket());
+        let first_byte = (PollFlags::IN, (input == InputUse::Later).then_some(FIRST_BYTE_WAIT_MAX));
+        for (event, limit) in [first_byte, (PollFlags::RDHUP, Some(END_WAIT_MAX))] {
+            if is_piped && input != InputUse::Never && self.read("").is_none() {
+                await_input(event, limit)?;
+            }
+        }
+        self.read("").map_or_else(|| self.create("", path), Ok)
+    }
+
+    pub(super) fn meaning(&self, path: &Path) -> Option<NameMeaning> {
+        let is_cluster = self.read(&suffix_for(path))? == Path::new("cluster");
+        Some(if is_cluster { NameMeaning::Cluster } else { NameMeaning::Scratch })
+    }
+
+    pub(super) fn set_meaning(&self, path: &Path, meaning: NameMeaning) {
+        let word = match meaning {
+            NameMeaning::Cluster => "cluster",
+            NameMeaning::Scratch => "scratch",
+        };
+        // Without the record, the next call decides again.
+        self.create(&suffix_for(path), word.as_ref()).ok();
+    }
+
+    fn read(&self, suffix: &str) -> Option<PathBuf> {
+        self.enclosing_runs.iter().find_map(|run| fs::read_link(self.link(run, suffix)).ok())
+    }
+
+    /// Returns the value of the record, which is that of another call if it was faster.
+    fn create(&self, suffix: &str, value: &Path) -> io::Result<PathBuf> {
+        remove_ended(&self.folder, &self.space);
+        let link = self.link(&self.own_run, suffix);
+        match symlink(value, &link) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => fs::read_link(link),
+            made => made.map(|()| value.to_owned()),
+        }
+    }
+
+    fn link(&self, run: &str, suffix: &str) -> PathBuf {
+        self.folder.join(format!("{}.{run}.{}{suffix}", self.space, self.cluster))
+    }
+}
+
+fn suffix_for(path: &Path) -> String {
+    format!(".{}", short_hash(&path.to_string_lossy()))
+}
+
+fn private_folder() -> io::Result<PathBuf> {
+    let user = geteuid().as_raw();
+    let places = PLACES.into_iter().map(PathBuf::from).chain([env::temp_dir()]);
+    let found = places.map(|it| it.join(format!(".quorlite-names-{user}"))).find(|folder| {
+        // It usually exists.
+        fs::DirBuilder::new().mode(0o700).create(folder).ok();
+        fs::symlink_metadata(folder).is_ok_and(|it| it.is_dir() && it.uid() == user)
+    });
+    found.ok_or_else(|| io::Error::other("/dev/shm, /tmp and TMPDIR cannot be written"))
+}
+
+fn short_hash(text: &str) -> String {
+    hex::encode(&Sha256::digest(text)[..8])
+}
+
+/// Also returns when all writers have closed the pipe.
+fn await_input(event: PollFlags, limit: Option<Duration>) -> io::Result<()> {
+    let (input, limit) = (io::stdin(), limit.and_then(|it| Timespec::try_from(it).ok()));
+    retry_on_intr(|| poll(&mut [PollFd::new(&input, event)], limit.as_ref()))?;
+    Ok(())
+}
+
+fn remove_ended(folder: &Path, space: &str) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let run = name.strip_prefix(space).and_then(|rest| rest.split('.').nth(1));
+        if run.is_some_and(|run| !script::is_running(run)) {
+            // Another call may have removed it.
+            fs::remove_file(entry.path()).ok();
+        }
+    }
+}
