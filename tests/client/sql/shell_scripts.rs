@@ -75,6 +75,7 @@ fn a_second_name_that_may_be_a_scratch_database_is_refused() {
         "sqlite3 a.db .tables; sqlite3 b.db 'PRAGMA user_version=3'",
         "sqlite3 a.db .tables; sqlite3 b.db 'SELECT * FROM other' || sqlite3 b.db RECREATE",
         "sqlite3 a.db .tables; sqlite3 b.db RECREATE || sqlite3 b.db 'DELETE FROM t'",
+        "sqlite3 a.db .tables; sqlite3 b.db 'CREATE TEMP TABLE t(a); DELETE FROM t' RECREATE",
         "sqlite3 a.db .tables; echo copy >b.db; sqlite3 b.db 'DELETE FROM t'",
     ] {
         assert_ends(&server, &script.replace("RECREATE", RECREATE), 2, "b.db is a second database");
@@ -130,6 +131,9 @@ fn a_file_from_mktemp_is_refused_and_does_not_count_as_the_first() {
         let script = format!("{making}; sqlite3 $f {RECREATE} || sqlite3 ~/a.db .tables");
         assert_ends(&server, &script, 0, "from mktemp");
     }
+    assert_ends(&server, "sqlite3 $(mktemp) 'DELETE FROM t'", 2, "from mktemp");
+    let calculation = "sqlite3 $(mktemp) 'CREATE TEMP TABLE t(a); INSERT INTO t VALUES(1)'";
+    assert_ends(&server, calculation, 0, "this call ran on the cluster");
     let logged = "exec >said; f=$(mktemp -t try.XXXXXX); echo $f
         { sqlite3 $f 'DELETE FROM t'; :; } >/dev/null";
     assert_ends(&server, logged, 2, "from mktemp");

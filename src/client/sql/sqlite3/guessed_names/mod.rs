@@ -10,6 +10,7 @@
 //! 2. Any other name may be a scratch database. Such a database starts empty, so the first statement
 //!    that needs or creates a table decides. For example, `INSERT INTO checks ...` can only be meant
 //!    for the cluster if that has the table, whereas `CREATE TABLE checks ...` is refused.
+//!    Statements that only read or use temporary tables decide nothing, and run with a warning.
 //! 3. A call that drops or replaces data prints a warning.
 //!
 //! | file      | purpose                                               |
@@ -34,7 +35,7 @@ use crate::client::input::SQLITE_MAGIC;
 use crate::client::sender::InputStatement;
 use crate::client::sidecar::Sidecar;
 use crate::client::{inspect, terminal};
-use crate::db::class::{StatementClass, statement as tokens};
+use crate::db::class::{StatementClass, creates_temporary, statement as tokens};
 use crate::db::dump::literal::literal_of;
 use crate::db::pragmas::{Pragma, PragmaPolicy};
 use crate::os::fs;
@@ -57,6 +58,8 @@ struct Doubt {
     records: NameRecords,
     /// Completes a sentence that begins with the name.
     reason: String,
+    /// False for a file that `mktemp` has created. A script may have meant to copy a database to it.
+    may_mean_cluster: bool,
 }
 
 impl GuessedName {
@@ -85,11 +88,9 @@ impl GuessedName {
         let script = script.ok_or_else(|| io::Error::other("/proc is missing"));
         let records = script.and_then(|script| NameRecords::open(&script, settings));
         let doubt = if is_from_mktemp {
-            let reason = "looks like a scratch file from mktemp, not the cluster".to_owned();
-            match records {
-                Ok(records) if !fs::is_present(&path) => Some(Doubt { path, records, reason }),
-                _ => return Err(refusal(name, &reason)),
-            }
+            let reason = "looks like a scratch file from mktemp".to_owned();
+            let records = records.map_err(|_| refusal(name, &reason))?;
+            Some(Doubt { may_mean_cluster: !fs::is_present(&path), path, records, reason })
         } else {
             Doubt::for_second_name(path, records, input).unwrap_or_else(|error| {
                 terminal::warn(format_args!("every name means the cluster ({error}): {REMEDY}"));
@@ -119,8 +120,8 @@ impl GuessedName {
     ) -> Result<(), Failure> {
         if self.is_undecided() {
             match table_missing_in_empty_database(statement) {
-                Some(table) if cluster_has_table(context, &table)? => self.accept(&table),
-                // The statement fails in either database.
+                Some(table) if cluster_has_table(context, &table)? => self.accept(&table)?,
+                // The table is temporary, or the statement fails in either database.
                 Some(_) => return Ok(()),
                 None if changes_database(statement) => self.refuse_if_undecided()?,
                 None => {}
@@ -152,13 +153,26 @@ impl GuessedName {
         ));
     }
 
-    fn accept(&mut self, table: &str) {
-        let Some(doubt) = self.doubt.take() else { return };
+    /// For the end of a call that has run.
+    pub(in crate::client::sql) fn warn_if_undecided(&self) {
+        if let Some(Doubt { reason, .. }) = &self.doubt {
+            let name = &self.name;
+            terminal::warn(format_args!(
+                "{name} {reason}, but this call ran on the cluster: {REMEDY}"
+            ));
+        }
+    }
+
+    fn accept(&mut self, table: &str) -> Result<(), Failure> {
+        let Some(doubt) = self.doubt.take_if(|doubt| doubt.may_mean_cluster) else {
+            return self.refuse_if_undecided();
+        };
         doubt.records.set_meaning(&doubt.path, NameMeaning::Cluster);
         terminal::warn(format_args!(
             "{} is taken for the cluster, because this call needs its table {table}: {REMEDY}",
             self.name
         ));
+        Ok(())
     }
 }
 
@@ -173,7 +187,12 @@ impl Doubt {
         let first = records.claim_first(&path, input)?;
         let reason =
             format!("is a second database (the calls for {} went to the cluster)", first.display());
-        Ok((resolved(&first) != path).then_some(Self { path, records, reason }))
+        Ok((resolved(&first) != path).then_some(Self {
+            path,
+            records,
+            reason,
+            may_mean_cluster: true,
+        }))
     }
 
     /// `None` if an earlier call has shown that the name means the cluster.
@@ -209,9 +228,10 @@ fn table_missing_in_empty_database(statement: &InputStatement) -> Option<String>
     Some(table.strip_prefix("main.").unwrap_or(table).to_owned())
 }
 
+/// A temporary table of the same name hides that of the cluster.
 fn cluster_has_table(context: &mut DotContext<'_>, table: &str) -> Result<bool, Failure> {
     let sql = format!(
-        "SELECT name FROM sqlite_schema WHERE type IN ('table', 'view') AND name = {} COLLATE NOCASE",
+        "SELECT count(*) FROM pragma_table_list({}) HAVING count(*) > 0 AND NOT max(schema = 'temp')",
         literal_of(table)
     );
     Ok(!context.texts(&sql)?.is_empty())
@@ -226,6 +246,7 @@ fn changes_database(statement: &InputStatement) -> bool {
             && !pragma.tunes_file()
     };
     matches!(statement.class, Insert | Change | Create | Alter | Drop)
+        && !creates_temporary(&statement.sql)
         || statement.class.is_pragma() && Pragma::of(&statement.sql).is_some_and(sets_file)
 }
 
