@@ -10,6 +10,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::screen;
 use crate::os::Worker;
+use crate::util::advice::shell_word;
 
 /// The redraw interval of a spinner.
 const TICK: Duration = Duration::from_millis(200);
@@ -35,6 +36,23 @@ pub(super) fn warn(what: impl fmt::Display) {
 /// Prints an error with the name of the program, even with `--quiet`.
 pub(super) fn print_error(what: impl fmt::Display) {
     warn(format_args!("quorlite: {what}"));
+}
+
+/// The command that is running, as a shell takes it. It leaves out passwords.
+pub(super) fn command_line() -> String {
+    let mut words = vec!["quorlite".to_owned()];
+    for word in std::env::args_os().skip(1) {
+        let mut word = word.to_string_lossy().replace("--at=latest", "--at latest");
+        let is_user = |word: &str| {
+            word.starts_with("--user")
+                || word.starts_with('-') && !word.starts_with("--") && word.contains('u')
+        };
+        if is_user(&word) || words.last().is_some_and(|last| is_user(last)) {
+            word.truncate(word.find(':').unwrap_or(word.len()));
+        }
+        words.push(if word == "--at latest" { word } else { shell_word(&word) });
+    }
+    words.join(" ")
 }
 
 impl Terminal {

@@ -13,12 +13,12 @@ use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
 use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
-use crate::client::terminal::warn;
+use crate::client::terminal::{command_line, warn};
 use crate::client::{live_cluster, private_folder};
 use crate::command::history::LoggedStatement;
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
-use crate::util::advice::{Advice, advice, shell_word};
+use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 use crate::util::target_url;
 
@@ -237,23 +237,6 @@ fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, 
         fresh.catch_up()?;
     }
     Ok(true)
-}
-
-/// The command that is running, as a shell takes it. It leaves out passwords.
-fn command_line() -> String {
-    let mut words = vec!["quorlite".to_owned()];
-    for word in std::env::args_os().skip(1) {
-        let mut word = word.to_string_lossy().replace("--at=latest", "--at latest");
-        let is_user = |word: &str| {
-            word.starts_with("--user")
-                || word.starts_with('-') && !word.starts_with("--") && word.contains('u')
-        };
-        if is_user(&word) || words.last().is_some_and(|last| is_user(last)) {
-            word.truncate(word.find(':').unwrap_or(word.len()));
-        }
-        words.push(if word == "--at latest" { word } else { shell_word(&word) });
-    }
-    words.join(" ")
 }
 
 /// The statements of one entry, as far as the archive has them.

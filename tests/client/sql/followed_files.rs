@@ -176,18 +176,19 @@ fn a_new_header_with_an_unknown_name_ends_the_import_until_the_column_is_added()
 
 #[test]
 fn skipped_lines_and_decimal_commas_are_remembered_through_restarts() {
-    let server = server();
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(n INTEGER, note TEXT)"]);
     for (script, rows) in [
         ("printf '%s\n' 'Meter 1' 'n;note' '7;unit' '1,5;x' >m", "1.5"),
-        ("mv m m.3; printf '%s\n' 'Meter 2' 'n;note' '7;unit' '1.000;x' '2;x' >m", "1.5,2"),
-        ("mv m m.2; printf '%s;x\n' 3 4 5 >m", "1.5,2,3,4,5"),
-        ("mv m m.1; printf '%s\n' 'note;n' 'x;6' >m", "1.5,2,3,4,5,6"),
+        ("mv m m.3; printf '%s\n' 'Meter 2' 'n;note' '7;unit' '1.000;x' '2;x' >m", "1.5,1000,2"),
+        ("mv m m.2; printf '%s;x\n' 3 4 5 >m", "1.5,1000,2,3,4,5"),
+        ("mv m m.1; printf '%s\n' 'note;n' 'x;6' >m", "1.5,1000,2,3,4,5,6"),
     ] {
         act(server.scratch(), script);
         let _client = follow(&server, &["--skip-lines=1,3", "m"]);
         await_rows(&server, rows);
     }
-    await_message(&server, "m:4: the number \"1.000\" may have decimals or thousands");
+    await_message(&server, "m:4: the number \"1.000\" is read as thousands");
 }
 
 #[test]

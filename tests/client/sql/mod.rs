@@ -14,6 +14,8 @@ mod interpreter;
 #[cfg(test)]
 mod large_input;
 #[cfg(test)]
+mod logs;
+#[cfg(test)]
 mod own_dumps;
 #[cfg(test)]
 mod pipes;

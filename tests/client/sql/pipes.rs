@@ -270,11 +270,11 @@ fn each_line_is_read_by_itself_as_it_comes() {
     let server = server();
     let bare: &[&str] = &["--no-header", "--columns=note,n"];
     let cases: [(&[&str], &[u8], &str, i32); 19] = [
-        (bare, b"a\t3.301\na\t3,3\na\t3.302\n", "3.301,3.302", 7),
-        (bare, b"a;1\na;3,3\na;3.301\na;3,302\n", "1,3.3,3.302", 7),
-        (bare, b"a;1.000\na;9,5\na;8,5\na;2.000\n", "1,8.5", 7),
+        (bare, b"a\t3.301\na\t3,3\na\t3.302\n", "3301,3.3,3302", 0),
+        (bare, b"a;1\na;3,3\na;3.301\na;3,302\n", "1,3.3,3301,3.302", 0),
+        (bare, b"a;1.000\na;9,5\na;8,5\na;2.000\n", "1000,9.5,8.5,2000", 0),
         (bare, b"a;1\na;3,3\na;3.3\na;3.301\n", "1,3.3,3.3,3.301", 0),
-        (&[], b"n;at\n1.000;2,5\n2;2,5\n", "2", 7),
+        (&[], b"n;at\n1.000;2,5\n2;2,5\n", "1000,2", 0),
         (&[], b"n,note,at\n1,a,9\nn,note,a\n7,an,note,at\n2,at,9\n", "1,2", 7),
         (&[], b"n,note,at\n1,a,9\nnote,n\na,2\n", "1,2", 0),
         (bare, b"5,1\na;2\na;3\na;4,5\n", "1,3,4.5", 7),
@@ -291,7 +291,7 @@ fn each_line_is_read_by_itself_as_it_comes() {
         (&[], b"boot\nready\n{\"n\":1}\nn\n{\"n\":2}\n", "1,2", 7),
     ];
     for (options, input, rows, status) in cases {
-        server.execute(&["DELETE FROM t"]);
+        server.execute(&["DROP TABLE t", "CREATE TABLE t(n INTEGER, note TEXT, at REAL)"]);
         let mut client = import(&server, &[&["--follow"], options].concat());
         client.0.stdin.as_mut().unwrap().write_all(input).unwrap();
         await_rows(&server, rows);

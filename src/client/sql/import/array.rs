@@ -4,8 +4,8 @@
 
 use std::io::{self, BufRead};
 
-use super::csv::RECORD_BYTES_MAX;
 use super::options::LineRanges;
+use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarge};
 
 /// The place in the file.
 #[derive(Default)]
@@ -29,8 +29,8 @@ pub(super) enum BadArray {
     Outside,
     #[error("the JSON array has no end: the file is cut short, or lacks a quote or a bracket")]
     Open,
-    #[error("the element is longer than {} MiB: split it", RECORD_BYTES_MAX >> 20)]
-    Long,
+    #[error(transparent)]
+    TooLarge(#[from] RecordTooLarge),
 }
 
 impl ArraySplitter {
@@ -52,9 +52,10 @@ impl ArraySplitter {
                 continue;
             } else if self.text.is_empty() {
                 self.line = line;
+            } else if self.text.len().is_multiple_of(CHECK_INTERVAL_BYTES) {
+                record_limit::check(self.text.len())?;
             }
             match (byte, self.depth) {
-                _ if self.text.len() == RECORD_BYTES_MAX => return Err(BadArray::Long),
                 _ if self.is_quoted => {
                     self.is_quoted = self.is_escaped || byte != b'"';
                     self.is_escaped = !self.is_escaped && byte == b'\\';

@@ -6,9 +6,7 @@
 use std::io::{self, BufRead, BufReader, Read};
 
 use super::options::LineRanges;
-
-/// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
-pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
+use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarge};
 
 const OPEN_QUOTE: &str = "a quote that begins here has no end";
 
@@ -29,6 +27,9 @@ pub(super) enum CsvError {
     /// A syntax error and its line.
     #[error("{1}")]
     CsvRecord(u64, &'static str),
+    /// A record that exceeds the size limit, and its first line.
+    #[error("{1}")]
+    TooLarge(u64, RecordTooLarge),
     /// The file cannot be read.
     #[error("{0}")]
     File(io::Error),
@@ -77,7 +78,7 @@ enum FieldState {
 impl<R: Read> CsvReader<R> {
     /// Creates a reader. `source` must have no byte order mark.
     pub(super) fn new(source: R, dialect: CsvDialect) -> CsvReader<R> {
-        let source = BufReader::with_capacity(64 << 10, source);
+        let source = BufReader::with_capacity(CHECK_INTERVAL_BYTES, source);
         CsvReader {
             source,
             dialect,
@@ -167,11 +168,8 @@ impl<R: Read> CsvReader<R> {
                 }
             }
             self.source.consume(length);
-            if record.size() > RECORD_BYTES_MAX {
-                let why = "a record takes more than 64 MiB: a quote has no end, or the file is no \
-                           CSV";
-                return Err(CsvError::CsvRecord(record.line, why));
-            }
+            record_limit::check(record.size())
+                .map_err(|error| CsvError::TooLarge(record.line, error))?;
         }
     }
 }
@@ -336,6 +334,7 @@ impl CsvRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::sql::record_limit::RECORD_BYTES_MAX;
 
     fn dialect(separator: u8) -> CsvDialect {
         CsvDialect { separator, is_tsv: false, ends_in_return: false, first_line: 1 }
@@ -397,7 +396,7 @@ mod tests {
         for (byte, count) in [(b',', RECORD_BYTES_MAX / 8), (b'x', RECORD_BYTES_MAX * 2)] {
             let source = io::repeat(byte).take(count as u64);
             let found = CsvReader::new(source, dialect(b',')).next(&mut CsvRecord::default());
-            assert!(matches!(found, Err(CsvError::CsvRecord(1, _))), "{byte}");
+            assert!(matches!(found, Err(CsvError::TooLarge(1, _))), "{byte}");
         }
     }
 

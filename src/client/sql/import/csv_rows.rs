@@ -186,6 +186,7 @@ impl CsvRows {
     fn read(&mut self) -> Result<bool, Failure> {
         self.reader.next(&mut self.record).map_err(|bad| match bad {
             CsvError::CsvRecord(line, why) => self.bad(line, why),
+            CsvError::TooLarge(line, error) => self.bad(line, &error.to_string()),
             CsvError::File(error) => source::unreadable(&self.name, &error),
         })
     }

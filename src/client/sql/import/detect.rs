@@ -14,7 +14,7 @@ use crate::client::sql_text::ENCRYPTED;
 use crate::encrypt::is_encrypted;
 
 /// Bytes used for detection. More rarely help.
-const SAMPLE_BYTES: u64 = 64 << 10;
+pub(super) const SAMPLE_BYTES: usize = 64 << 10;
 
 /// Candidate separators and their names.
 pub(super) const SEPARATORS: [(u8, &str); 4] =
@@ -104,7 +104,7 @@ pub(super) fn refuse_other_format(name: &str, bytes: &[u8]) -> Result<(), Failur
 
 /// Returns the first bytes, and whether they are all. A pause ends them once they hold a row.
 fn read_sample(import: &ImportCommand, text: &mut dyn Read) -> io::Result<(Vec<u8>, bool)> {
-    let (mut bytes, mut limited) = (Vec::new(), text.take(SAMPLE_BYTES));
+    let (mut bytes, mut limited) = (Vec::new(), text.take(SAMPLE_BYTES as u64));
     loop {
         match limited.read_to_end(&mut bytes) {
             Ok(_) => return Ok((bytes, limited.limit() > 0)),
@@ -185,7 +185,7 @@ impl FileSample {
                 Ok(false) => break true,
                 // The end of the sample may have cut a field in quotes.
                 Err(CsvError::CsvRecord(..)) => break !self.is_whole && reader.is_at_end(),
-                Err(CsvError::File(_)) => break false,
+                Err(CsvError::TooLarge(..) | CsvError::File(_)) => break false,
             }
         };
         let is_cut = !self.is_whole && !self.bytes.ends_with(b"\n");

@@ -6,20 +6,22 @@
 
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::ops::Range;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::array::{ArraySplitter, BadArray};
-use super::csv::RECORD_BYTES_MAX;
 use super::detect::DecodedText;
 use super::numbers::NumberParser;
 use super::options::{ImportCommand, LineRanges};
 use super::rows::{self, ImportHeader, RowReader, TargetColumns};
 use super::stamp::ArrivalStamp;
 use super::types::{ValueConverter, loses_digits};
+use super::{holes, non_finite};
 use crate::client::failure::Failure;
 use crate::client::output::{CellValue, insert_head};
+use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES};
 use crate::client::sql::source;
 use crate::db::dump::literal;
 
@@ -45,6 +47,10 @@ pub(super) struct JsonInserts {
     pub(super) line: u64,
     /// The keys of the latest object.
     pub(super) names: Vec<String>,
+    /// The column of each key.
+    columns: Vec<String>,
+    /// Where each value is in the latest statement.
+    spans: Vec<Range<usize>>,
     /// The start of a statement for these keys.
     head: Vec<u8>,
     /// A last column, whose value the caller adds.
@@ -107,6 +113,8 @@ impl JsonInserts {
             is_array: false,
             line: 0,
             names: Vec::new(),
+            columns: Vec::new(),
+            spans: Vec::new(),
             head: Vec::new(),
             stamp: None,
         }
@@ -115,8 +123,17 @@ impl JsonInserts {
     pub(super) fn statement(&mut self, line: &[u8]) -> Result<Vec<u8>, Failure> {
         let line = std::str::from_utf8(line)
             .map_err(|_| self.bad(super::options::not_utf8("the line is")))?;
-        let JsonRow { keys, values } =
-            serde_json::from_str(line.trim_end()).map_err(|error| self.no_object(&error))?;
+        let replaced;
+        let mut nans = 0;
+        let JsonRow { keys, values } = match serde_json::from_str(line.trim_end()) {
+            Ok(row) => row,
+            Err(_) if holes::has_hole(line.as_bytes()) => return Err(self.bad(holes::DamagedLine)),
+            Err(_) => {
+                (replaced, nans) = non_finite::replace_words(line.trim_end());
+                serde_json::from_str(&replaced).map_err(|error| self.no_object(&error))?
+            }
+        };
+        self.spans.clear();
         if keys.is_empty() && self.stamp.is_none() {
             let table = literal::quote_name(&self.table);
             return Ok(format!("INSERT INTO {table} DEFAULT VALUES;\n").into_bytes());
@@ -127,10 +144,18 @@ impl JsonInserts {
         let mut statement = self.head.clone();
         for (index, raw) in values.into_iter().enumerate() {
             statement.extend_from_slice(if index == 0 { b"" } else { b"," });
+            let start = statement.len();
             self.cell(index, raw)?.push_literal(&mut statement);
+            self.spans.push(start..statement.len());
         }
         statement.extend_from_slice(b");\n");
+        self.types.notes().borrow_mut().nulls += nans;
         Ok(statement)
+    }
+
+    /// The columns of the latest statement, each with the position of its value in that statement.
+    pub(super) fn values(&self) -> Vec<(String, Range<usize>)> {
+        self.columns.iter().cloned().zip(self.spans.iter().cloned()).collect()
     }
 
     fn no_object(&self, error: &serde_json::Error) -> Failure {
@@ -153,7 +178,8 @@ impl JsonInserts {
             }
         }
         self.head.clear();
-        let mut names = self.types.choose(&keys);
+        self.columns = self.types.choose(&keys);
+        let mut names = self.columns.clone();
         if let Some(stamp) = &self.stamp {
             stamp.push_name(&mut names).map_err(|why| self.bad(why))?;
         }
@@ -222,23 +248,22 @@ impl RowReader for JsonRows {
             };
         }
         loop {
-            let room = (RECORD_BYTES_MAX - self.unfinished.len()) as u64;
-            if let Err(error) =
-                self.source.by_ref().take(room).read_until(b'\n', &mut self.unfinished)
-            {
-                return self.pause_or_fail(&error);
+            let mut chunk = self.source.by_ref().take(CHECK_INTERVAL_BYTES as u64);
+            match chunk.read_until(b'\n', &mut self.unfinished) {
+                Err(error) => return self.pause_or_fail(&error),
+                Ok(1..) if !self.unfinished.ends_with(b"\n") => {
+                    let Self { inserts: JsonInserts { name, line, .. }, unfinished, .. } = self;
+                    record_limit::check(unfinished.len())
+                        .map_err(|error| rows::bad(name, *line + 1, error))?;
+                    continue;
+                }
+                Ok(_) => {}
             }
             let line = std::mem::take(&mut self.unfinished);
             if line.is_empty() {
                 return Ok(None);
             }
             self.inserts.line += 1;
-            if line.len() == RECORD_BYTES_MAX {
-                let limit = RECORD_BYTES_MAX >> 20;
-                return Err(self
-                    .inserts
-                    .bad(format!("the line is longer than {limit} MiB: split it")));
-            }
             if !self.skipped.has(self.inserts.line) && !line.trim_ascii().is_empty() {
                 return Ok(Some((self.inserts.statement(&line)?, self.inserts.line)));
             }

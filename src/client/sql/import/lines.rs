@@ -2,6 +2,7 @@
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
+use super::holes;
 use crate::text;
 
 /// A longer line is left out, so that input without line ends cannot fill the memory.
@@ -16,9 +17,12 @@ pub(super) struct LineSplitter {
     /// The first byte of a code unit of UTF-16.
     half: Option<u8>,
     is_after_return: bool,
-    /// Whether zeros stand for bytes that a file has lost.
-    has_holes: bool,
-    hole: Option<BadLine>,
+    /// Whether the input is a followed file, in which every NUL byte stands for lost data.
+    is_file: bool,
+    /// The length of the current run of NUL characters, which are not yet part of `line`.
+    nuls: usize,
+    /// The text that holes have cut off from the start of this line.
+    before_hole: Option<String>,
 }
 
 /// A line as UTF-8, without its end.
@@ -43,7 +47,9 @@ pub(super) enum BadLine {
     Rest(String),
     #[error("the line is not {0}")]
     Malformed(&'static str),
-    #[error("a line has only {0:?} and zeros, as after a power cut, so lines may be missing here")]
+    #[error(
+        "a line has only {0:?} and NUL bytes, as after a power failure, so lines may be missing here"
+    )]
     Zeros(String),
 }
 
@@ -73,20 +79,21 @@ impl LineSplitter {
             line: Vec::new(),
             half: None,
             is_after_return: false,
-            has_holes: false,
-            hole: None,
+            is_file: false,
+            nuls: 0,
+            before_hole: None,
         }
     }
 
     /// Goes on in a file, behind the line that ends with the bytes `before`.
     pub(super) fn in_file(encoding: &'static Encoding, before: &[u8]) -> Self {
         let is_after_return = matches!(before, [.., b'\r'] | [.., b'\r', 0]);
-        Self { is_after_return, has_holes: true, ..Self::new(encoding) }
+        Self { is_after_return, is_file: true, ..Self::new(encoding) }
     }
 
     /// Returns the lines that `piece` completes.
     pub(super) fn split(&mut self, piece: &[u8]) -> Vec<WholeLine> {
-        let is_wide = [UTF_16LE, UTF_16BE].contains(&self.encoding);
+        let is_wide = self.is_wide();
         let mut lines = Vec::new();
         for (&byte, end) in piece.iter().zip(1..) {
             let half = self.half.take();
@@ -99,16 +106,13 @@ impl LineSplitter {
                 Some(low) if self.encoding == UTF_16LE => [byte, low],
                 Some(high) => [high, byte],
             };
+            if self.nuls > 0 && unit != [0, 0] {
+                self.end_nuls(Some(unit[1]));
+            }
             match (std::mem::replace(&mut self.is_after_return, unit == [0, b'\r']), unit) {
                 (true, [0, b'\n']) => {}
                 (_, [0, b'\r' | b'\n']) => lines.push(self.take(end)),
-                (_, [0, 0]) if self.has_holes && self.hole.is_some() => self.line.clear(),
-                (_, [0, 0]) if self.has_holes => {
-                    let before = String::from_utf8_lossy(&self.take(end).text).into_owned();
-                    self.hole = Some(BadLine::Zeros(before));
-                }
-                // A serial line gives a zero when its device is reset.
-                (_, [0, 0]) if self.line.is_empty() => {}
+                (_, [0, 0]) => self.nuls += 1,
                 _ if self.line.len() > LINE_BYTES_MAX => {}
                 _ => self.line.extend(half.into_iter().chain([byte])),
             }
@@ -116,21 +120,43 @@ impl LineSplitter {
         lines
     }
 
+    fn is_wide(&self) -> bool {
+        [UTF_16LE, UTF_16BE].contains(&self.encoding)
+    }
+
+    /// Handles a run of NUL characters. After a hole, the rest of the line is read as a new line.
+    fn end_nuls(&mut self, next: Option<u8>) {
+        let count = std::mem::take(&mut self.nuls);
+        if self.is_file || holes::is_hole(count, next) {
+            let earlier = self.before_hole.take().filter(|text| !text.is_empty());
+            let cut = String::from_utf8_lossy(&self.take(0).text).into_owned();
+            self.before_hole = earlier.or(Some(cut));
+        } else if !self.line.is_empty() {
+            // At the start of a line they are noise: a serial device sends one when it is reset.
+            let bytes = if self.is_wide() { 2 * count } else { count };
+            self.line.resize((self.line.len() + bytes).min(LINE_BYTES_MAX + 1), 0);
+        }
+    }
+
     /// Returns what follows the last line end.
     pub(super) fn rest(mut self) -> WholeLine {
+        if self.nuls > 0 {
+            self.end_nuls(None);
+        }
         let mut line = self.take(0);
         // The parser can tell whether an object is whole, but a file may yet get the line end.
-        let is_object = matches!(line.text.trim_ascii(), [b'{', .., b'}']) && !self.has_holes;
+        let is_object = matches!(line.text.trim_ascii(), [b'{', .., b'}']) && !self.is_file;
         if !is_object {
             let text = std::mem::take(&mut line.text);
             let text = String::from_utf8_lossy(text.trim_ascii()).into_owned();
-            line.fault = line.fault.or((!text.is_empty()).then_some(BadLine::Unended(text)));
+            line.fault = (!text.is_empty()).then_some(BadLine::Unended(text)).or(line.fault);
         }
         line
     }
 
     fn take(&mut self, end: usize) -> WholeLine {
-        let (line, hole) = (std::mem::take(&mut self.line), self.hole.take());
+        let (line, hole) =
+            (std::mem::take(&mut self.line), self.before_hole.take().map(BadLine::Zeros));
         let decoded = if line.len() > LINE_BYTES_MAX {
             Err(BadLine::Long)
         } else if self.encoding == UTF_8 {
@@ -157,6 +183,10 @@ pub(super) struct LineCounts {
     pub(super) stored: u64,
     /// Lines that were reported and left out.
     pub(super) bad: u64,
+    /// Rows that were stored without the values for which the table has no column.
+    pub(super) incomplete: u64,
+    /// Whether a later number has shown that stored ones were read with the wrong decimal sign.
+    pub(super) has_misread_numbers: bool,
     /// Rows that were reported because nobody can find out whether they are stored.
     pub(super) unknown: u64,
     /// All lines up to this one are stored or reported.
@@ -188,12 +218,24 @@ impl LineCounts {
         ended + u64::from(self.is_within_line)
     }
 
+    /// Whether the table lacks something of the input, or may hold a wrong value.
+    pub(super) fn has_faults(&self) -> bool {
+        self.bad > 0 || self.incomplete > 0 || self.has_misread_numbers
+    }
+
     pub(super) fn summary(&self, table: &str) -> String {
         let mut text = format!("rows that are in {table}: {}", self.stored);
-        for (what, count) in [("bad lines", self.bad), ("rows of unknown outcome", self.unknown)] {
+        for (what, count) in [
+            ("bad lines", self.bad),
+            ("rows with values that have no column", self.incomplete),
+            ("rows of unknown outcome", self.unknown),
+        ] {
             if count > 0 {
                 text += &format!("; {what}: {count}");
             }
+        }
+        if self.has_misread_numbers {
+            text += "; some numbers may have the wrong decimal sign";
         }
         let sent = self.settled.max(self.in_doubt);
         for (what, before, last) in

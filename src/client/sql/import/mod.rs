@@ -4,25 +4,27 @@
 //! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
 //! one transaction. `--batch` gives up atomicity, for users without the load permission.
 //!
-//! | file     | purpose                                    |
-//! |----------|--------------------------------------------|
-//! | options  | the command line                           |
-//! | detect   | detects the format, encoding and separator |
-//! | csv      | parses records                             |
-//! | columns  | reads the header                           |
-//! | types    | converts values for their column types     |
-//! | numbers  | parses localised numbers                   |
-//! | layout   | recognises titles and totals               |
-//! | record   | turns a CSV record into an INSERT          |
-//! | csv_rows | finds the rows of a CSV file               |
-//! | array    | cuts a JSON array into its objects         |
-//! | jsonl    | turns JSON objects into INSERT statements  |
-//! | rows     | gathers the statements of either format    |
-//! | stream   | streams a large file                       |
-//! | pipe     | reads a pipe ahead, and hears signals      |
-//! | lines    | cuts and counts the lines of a pipe        |
-//! | stamp    | adds the time of arrival                   |
-//! | follow/  | stores each line of a stream exactly once  |
+//! | file       | purpose                                    |
+//! |------------|--------------------------------------------|
+//! | options    | the command line                           |
+//! | detect     | detects the format, encoding and separator |
+//! | csv        | parses records                             |
+//! | columns    | reads the header                           |
+//! | types      | converts values for their column types     |
+//! | numbers    | parses localised numbers                   |
+//! | layout     | recognises titles and totals               |
+//! | record     | turns a CSV record into an INSERT          |
+//! | csv_rows   | finds the rows of a CSV file               |
+//! | array      | cuts a JSON array into its objects         |
+//! | jsonl      | turns JSON objects into INSERT statements  |
+//! | non_finite | accepts NaN and Infinity in JSON           |
+//! | holes      | recognises damage by NUL bytes             |
+//! | rows       | gathers the statements of either format    |
+//! | stream     | streams a large file                       |
+//! | pipe       | reads a pipe ahead, and hears signals      |
+//! | lines      | cuts and counts the lines of a pipe        |
+//! | stamp      | adds the time of arrival                   |
+//! | follow/    | stores each line of a stream exactly once  |
 
 mod array;
 mod columns;
@@ -30,9 +32,11 @@ mod csv;
 mod csv_rows;
 mod detect;
 mod follow;
+mod holes;
 mod jsonl;
 mod layout;
 mod lines;
+mod non_finite;
 mod numbers;
 mod options;
 mod pipe;
@@ -85,7 +89,7 @@ impl ImportCommand {
         match imported {
             Err(failure) if self.follow => Err(said(failure, &summary)),
             Ok(()) if counts.unknown > 0 => Err(Failure::new(Status::Unknown, summary)),
-            Ok(()) if counts.bad > 0 => Err(Failure::bad_file(summary)),
+            Ok(()) if counts.has_faults() => Err(Failure::bad_file(summary)),
             imported => imported,
         }
     }
@@ -138,6 +142,12 @@ impl ImportCommand {
         }
         if notes.totals > 0 {
             terminal.remark(format_args!("totals that were left out: {}", notes.totals));
+        }
+        if let Some(line) = notes.first_nul_line {
+            terminal::warn(format_args!(
+                "a value on line {line} contains NUL bytes, which are stored as part of it: check \
+                 whether the input is damaged there"
+            ));
         }
         if let Some(line) = notes.labelled {
             terminal::warn(format_args!(

@@ -4,10 +4,6 @@
 
 use std::borrow::Cow;
 
-use serde::{Deserialize, Serialize};
-
-use super::csv::CsvDialect;
-
 /// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Decimal {
@@ -32,25 +28,11 @@ pub(super) struct NumberParser {
     has_points: bool,
     /// Whether a number like `1.234` was already read that way.
     has_small: bool,
-    /// Whether the CSV dialect implies that `1,234` has a decimal comma.
-    has_commas: bool,
-    /// Whether a number tells how the later ones are read.
-    learns: bool,
-}
-
-/// What the numbers of a stream have shown last. One garbled number cannot settle it for good.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ShownSign {
-    #[default]
-    Nothing,
-    /// A number like `1.234` was read with a decimal point.
-    AssumedPoint,
-    Comma,
 }
 
 /// The decimal separator that a number's punctuation implies.
-#[derive(Debug, PartialEq, Eq)]
-enum SeparatorHint {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SeparatorHint {
     /// No punctuation, or not a number.
     Nothing,
     Decimal(Decimal),
@@ -58,6 +40,12 @@ enum SeparatorHint {
     CommaInDoubt,
     /// `1.234`
     PointInDoubt,
+}
+
+impl SeparatorHint {
+    pub(super) fn from_number(text: &str) -> Self {
+        separator_hint(&ungrouped(text))
+    }
 }
 
 /// Why a number needs the user's word on the decimal separator.
@@ -68,11 +56,6 @@ pub(super) enum BadNumber {
          decimals, with --decimal comma or --decimal point"
     )]
     InDoubt(String),
-    #[error(
-        "the number {0:?} has a decimal comma, but earlier numbers like 1.234 were stored with a \
-         decimal point: check those rows, and give --decimal comma or --decimal point"
-    )]
-    AfterAssumedPoint(String),
     #[error(
         "the number {text:?} contradicts --decimal {other}: it fits --decimal {this}, and \
          --decimal as-is leaves numbers unchanged"
@@ -87,64 +70,13 @@ pub(super) enum BadNumber {
 
 impl NumberParser {
     pub(super) fn new(decimal: Option<Decimal>, has_points: bool) -> NumberParser {
-        NumberParser {
-            decimal,
-            is_given: decimal.is_some(),
-            has_points,
-            has_small: false,
-            has_commas: false,
-            learns: true,
-        }
-    }
-
-    /// Reads each number by itself, so that a garbled line cannot change the later ones.
-    pub(super) fn of_stream(decimal: Option<Decimal>, dialect: CsvDialect) -> NumberParser {
-        let implied = (dialect.is_tsv || dialect.separator == b',').then_some(Decimal::Point);
-        let has_commas = dialect.separator == b';';
-        NumberParser { has_commas, learns: false, ..Self::new(decimal.or(implied), true) }
-    }
-
-    /// Fails if the numbers of a stream's row mix decimal commas with numbers like `1.234`.
-    pub(super) fn check_row<'t>(
-        &self,
-        shown: &mut ShownSign,
-        numbers: impl Iterator<Item = &'t str>,
-    ) -> Result<(), BadNumber> {
-        if self.decimal.is_some() {
-            return Ok(());
-        }
-        let (mut comma, mut in_doubt, mut has_point) = (None, None, false);
-        for text in numbers {
-            match separator_hint(&ungrouped(text)) {
-                SeparatorHint::Decimal(Decimal::Comma) | SeparatorHint::CommaInDoubt => {
-                    comma = Some(text);
-                }
-                SeparatorHint::Decimal(Decimal::Point | Decimal::AsIs) => has_point = true,
-                SeparatorHint::PointInDoubt => in_doubt = Some(text),
-                SeparatorHint::Nothing => {}
-            }
-        }
-        match (*shown, comma) {
-            (ShownSign::AssumedPoint, Some(text)) => {
-                *shown = ShownSign::Nothing;
-                return Err(BadNumber::AfterAssumedPoint(text.into()));
-            }
-            (_, Some(_)) => *shown = ShownSign::Comma,
-            (ShownSign::Comma, None) if has_point => *shown = ShownSign::Nothing,
-            (_, None) => {}
-        }
-        let Some(text) = in_doubt else { return Ok(()) };
-        if *shown == ShownSign::Comma {
-            return Err(BadNumber::InDoubt(text.into()));
-        }
-        *shown = ShownSign::AssumedPoint;
-        Ok(())
+        NumberParser { decimal, is_given: decimal.is_some(), has_points, has_small: false }
     }
 
     /// Infers the file's decimal separator from an unambiguous number.
     pub(super) fn learn(&mut self, text: &str) {
         if let (SeparatorHint::Decimal(implied), None) =
-            (separator_hint(&ungrouped(text)), self.decimal)
+            (SeparatorHint::from_number(text), self.decimal)
         {
             self.decimal = Some(implied);
         }
@@ -160,10 +92,9 @@ impl NumberParser {
         let decimal = match (separator_hint(&text), self.decimal) {
             (SeparatorHint::Nothing, _) => return Ok(text),
             (SeparatorHint::PointInDoubt, None) if self.has_points => {
-                self.has_small = self.learns;
+                self.has_small = true;
                 return Ok(text);
             }
-            (SeparatorHint::CommaInDoubt, None) if self.has_commas => Decimal::Comma,
             (SeparatorHint::CommaInDoubt | SeparatorHint::PointInDoubt, None) => {
                 return Err(BadNumber::InDoubt(text.into()));
             }
@@ -176,9 +107,7 @@ impl NumberParser {
             }
             (SeparatorHint::Decimal(implied), _) => implied,
         };
-        if self.learns {
-            self.decimal = Some(decimal);
-        }
+        self.decimal = Some(decimal);
         let plain = match decimal {
             Decimal::Comma => text.replace('.', "").replace(',', "."),
             Decimal::Point if text.contains(',') => text.replace(',', ""),

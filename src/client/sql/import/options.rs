@@ -18,8 +18,9 @@ an error stay in.
 
 With --follow, a pipe is a logger. Each line is one row, and is stored within a second, exactly once
 and in order. In an outage the lines wait in memory. A bad line is reported and left out, and the
-status at the end is then 7. If no line fits, the import ends. With --follow or --batch, a signal
-stores what was read from a pipe, or prints the lines that are lost.
+status at the end is then 7. The same holds for the value of a JSON key that has no column. If no
+line fits, the import ends. With --follow or --batch, a signal stores what was read from a pipe, or
+prints the lines that are lost.
 
 With --follow, a FILE is read as it grows. Its position is stored with the rows, so the import goes
 on at the right line after a restart or a rotation. That also needs the permission `query`.

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags};
 
-use super::lines::{self, LINE_BYTES_MAX, LineCounts, LineSplitter, WholeLine};
+use super::detect::SAMPLE_BYTES;
+use super::lines::{self, BadLine, LINE_BYTES_MAX, LineCounts, LineSplitter, WholeLine};
 use super::options::ImportCommand;
 use crate::client::failure::{Failure, Status};
 use crate::client::{cancel, interrupt, terminal};
@@ -141,10 +142,10 @@ impl Pipe {
         let mut splitter = splitter.unwrap_or_else(|| begin(&piece));
         splitter.split(&piece);
         let (rest, number) = (splitter.rest(), self.state().counts.read() + 1);
-        if let Some(why) = &rest.fault {
-            self.leave_out(&format!("{}:{number}: {why}", import.input_name()));
-        } else if !rest.text.is_empty() {
+        if !rest.text.is_empty() {
             self.push_lines(vec![rest], import);
+        } else if let Some(fault) = &rest.fault {
+            self.report_fault(import, number, fault);
         }
         end
     }
@@ -153,13 +154,22 @@ impl Pipe {
     fn push_lines(&self, lines: Vec<WholeLine>, import: &ImportCommand) {
         let (mut text, first) = (Vec::new(), self.state().counts.read() + 1);
         for (line, number) in lines.into_iter().zip(first..) {
-            if let Some(why) = line.fault {
-                self.leave_out(&format!("{}:{number}: {why}", import.input_name()));
+            if let Some(fault) = &line.fault {
+                self.report_fault(import, number, fault);
             }
             text.extend(line.text);
             text.push(b'\n');
         }
         self.push(&text, import.stamp.is_some());
+    }
+
+    fn report_fault(&self, import: &ImportCommand, line: u64, fault: &BadLine) {
+        let message = format!("{}:{line}: {fault}", import.input_name());
+        match fault {
+            // NUL bytes between two whole lines may be noise, and no text is left out.
+            BadLine::Zeros(cut) if cut.is_empty() => terminal::print_error(message),
+            _ => self.leave_out(&message),
+        }
     }
 
     /// After a signal, the reader gives what is in the pipe already, and then fails.
@@ -221,6 +231,29 @@ impl Pipe {
         let mut state = self.state();
         state.reports_pauses = true;
         state.linger.get_or_insert(Duration::ZERO);
+    }
+
+    /// Returns a sample of the unread input without consuming it. It waits briefly for more.
+    pub(super) fn peek(&self) -> Vec<u8> {
+        let state = self.await_backlog(SAMPLE_BYTES, Instant::now() + LINGER);
+        state.backlog.iter().take(SAMPLE_BYTES).copied().collect()
+    }
+
+    /// Waits until there is something to read, or the input ends. False if `deadline` comes first.
+    pub(super) fn await_input(&self, deadline: Instant) -> bool {
+        drop(self.await_backlog(1, deadline));
+        Instant::now() < deadline
+    }
+
+    fn await_backlog(&self, bytes: usize, deadline: Instant) -> MutexGuard<'_, PipeState> {
+        let mut state = self.state();
+        while state.backlog.len() < bytes
+            && state.end.is_none()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
+            state = self.wait(state, left);
+        }
+        state
     }
 
     /// When a line that is not settled was read, in Unix milliseconds.

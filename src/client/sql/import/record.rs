@@ -2,6 +2,7 @@
 
 use super::columns;
 use super::csv::CsvRecord;
+use super::holes::{self, DamagedLine};
 use super::layout::{self, ColumnSums};
 use super::options::ImportCommand;
 use super::types::{ConversionError, ValueConverter};
@@ -44,6 +45,8 @@ pub(super) enum CsvRowError {
     )]
     MaybeNull(usize),
     #[error(transparent)]
+    Damaged(#[from] DamagedLine),
+    #[error(transparent)]
     Value(#[from] ConversionError),
 }
 
@@ -66,6 +69,9 @@ impl CsvInserts {
 
     /// The record as SQL.
     pub(super) fn statement(&mut self, record: &CsvRecord) -> Result<Vec<u8>, CsvRowError> {
+        if record.fields().any(|(field, is_quoted)| !is_quoted && holes::has_hole(field)) {
+            return Err(DamagedLine.into());
+        }
         let width = *self.width.get_or_insert(record.len());
         if record.len() != width {
             return Err(CsvRowError::Width(record.len(), width));
@@ -93,6 +99,9 @@ impl CsvInserts {
             if text == "\\N" && !is_quoted && !self.is_tsv {
                 return Err(CsvRowError::MaybeNull(number));
             }
+            if holes::has_run(field) {
+                self.types.notes().borrow_mut().first_nul_line.get_or_insert(record.line);
+            }
             let text = if self.is_tsv { unescaped(text, &TSV_ESCAPES) } else { text.into() };
             match self.types.read(index, &text, record.line)? {
                 Some(read) => literal::push_text(&mut statement, read.as_bytes()),
@@ -101,6 +110,15 @@ impl CsvInserts {
         }
         statement.extend_from_slice(b");\n");
         Ok(statement)
+    }
+
+    /// Yields the fields of numeric columns that are not NULL, each with its index.
+    pub(super) fn numbers<'r>(
+        &self,
+        record: &'r CsvRecord,
+    ) -> impl Iterator<Item = (usize, &'r str)> {
+        let fields = record.texts().map(|(index, text)| (index, text.trim_ascii_start()));
+        fields.filter(|(index, text)| self.types.is_number(*index) && *text != self.null)
     }
 
     /// Whether the record has the right width, and numbers where they belong.

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::columns;
 use super::csv::CsvRecord;
-use super::numbers::{BadNumber, NumberParser};
+use super::numbers::{BadNumber, Decimal, NumberParser};
 use super::options::MismatchPolicy;
 
 /// What a column holds, by its declared type.
@@ -52,6 +52,8 @@ pub(super) struct ValueConverter {
     /// The column of each field.
     fields: Vec<ImportColumn>,
     pub(super) numbers: NumberParser,
+    /// The decimal sign of each field of the next row, where `--follow` has chosen one.
+    pub(super) signs: Vec<Option<Decimal>>,
     misfits: Option<MismatchPolicy>,
     notes: Rc<RefCell<ImportNotes>>,
 }
@@ -69,12 +71,14 @@ pub(super) struct ImportNotes {
     pub(super) count: u64,
     first: String,
     line: u64,
-    /// Other values that became NULL, as `--misfits null` asks.
+    /// Other values that became NULL: NaN in JSON, and those for which `--misfits null` asks.
     pub(super) nulls: u64,
     /// Rows left out, as `--total-rows skip` asks.
     pub(super) totals: u64,
     /// The line of a last row that was imported although it is labelled as a total.
     pub(super) labelled: Option<u64>,
+    /// The first line of CSV with a value that contains a run of NUL bytes.
+    pub(super) first_nul_line: Option<u64>,
     /// Whether the column types could not be read.
     pub(super) is_unchecked: bool,
 }
@@ -111,6 +115,7 @@ impl ValueConverter {
             table: Vec::new(),
             fields: Vec::new(),
             numbers,
+            signs: Vec::new(),
             misfits,
             notes: Rc::default(),
         }
@@ -210,7 +215,11 @@ impl ValueConverter {
             Some(ColumnKind::Number) if text == "Infinity" => "9e999".into(),
             Some(ColumnKind::Number) if text == "-Infinity" => "-9e999".into(),
             Some(ColumnKind::Number | ColumnKind::Unknown) => {
-                self.numbers.read(text).map_err(ConversionError::Decimal)?
+                let read = match self.signs.get(index) {
+                    Some(sign @ Some(_)) => NumberParser::new(*sign, true).read(text),
+                    Some(None) | None => self.numbers.read(text),
+                };
+                read.map_err(ConversionError::Decimal)?
             }
             Some(ColumnKind::Boolean) if text.trim().eq_ignore_ascii_case("true") => "1".into(),
             Some(ColumnKind::Boolean) if text.trim().eq_ignore_ascii_case("false") => "0".into(),

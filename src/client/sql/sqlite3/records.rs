@@ -2,10 +2,8 @@
 
 use std::io::{self, BufRead};
 
+use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES};
 use crate::client::terminal;
-
-/// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
-const RECORD_BYTES_MAX: usize = 64 << 20;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -18,7 +16,11 @@ pub(super) struct LenientReader<'n> {
     is_csv: bool,
     /// The line that is read next. The first is 1.
     pub(super) line: u64,
+    /// The line on which the current record begins.
+    record_line: u64,
     record_bytes: usize,
+    /// The size of the record when it was last checked against the limit.
+    checked_bytes: usize,
 }
 
 impl<'n> LenientReader<'n> {
@@ -28,13 +30,22 @@ impl<'n> LenientReader<'n> {
         separators: [u8; 2],
         is_csv: bool,
     ) -> Self {
-        Self { source: io::Read::bytes(source), name, separators, is_csv, line: 1, record_bytes: 0 }
+        Self {
+            source: io::Read::bytes(source),
+            name,
+            separators,
+            is_csv,
+            line: 1,
+            record_line: 1,
+            record_bytes: 0,
+            checked_bytes: 0,
+        }
     }
 
     /// The fields of the next record, or none at the end.
     pub(super) fn record(&mut self) -> io::Result<Vec<Vec<u8>>> {
         let mut fields = Vec::new();
-        self.record_bytes = 0;
+        (self.record_line, self.record_bytes, self.checked_bytes) = (self.line, 0, 0);
         while let Some(first) = self.byte()? {
             let mut field = Vec::new();
             let end = self.field(first, &mut field)?;
@@ -110,8 +121,10 @@ impl<'n> LenientReader<'n> {
 
     fn byte(&mut self) -> io::Result<Option<u8>> {
         self.record_bytes += 1;
-        if self.record_bytes > RECORD_BYTES_MAX {
-            return Err(io::Error::other("a record takes more than 64 MiB: check its quotes"));
+        if self.record_bytes > self.checked_bytes + CHECK_INTERVAL_BYTES {
+            self.checked_bytes = self.record_bytes;
+            record_limit::check(self.record_bytes)
+                .map_err(|error| io::Error::other(format!("line {}: {error}", self.record_line)))?;
         }
         let byte = self.source.next().transpose()?;
         self.line += u64::from(byte == Some(self.separators[1]));

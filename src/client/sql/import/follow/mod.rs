@@ -1,35 +1,45 @@
 //! `--follow`: stores each line of a pipe or a growing file exactly once.
 //!
-//! Nothing here looks at a sample. So how a line is read never depends on when it has come.
+//! The format is found line by line, so it does not depend on when a line arrives. Only the decimal
+//! sign of an ambiguous number is taken from a sample of the following lines.
 //!
-//! | file     | purpose                                         |
-//! |----------|-------------------------------------------------|
-//! | table    | the columns, and the ways to fill them from CSV |
-//! | parser   | turns each line into an INSERT                  |
-//! | skipped  | remembers the lines that `--skip-lines` has hit |
-//! | fit      | notices that no line fits                       |
-//! | sender   | stores rows together with the progress          |
-//! | requests | the requests, and the SQL for the progress      |
-//! | outage   | waits between attempts                          |
-//! | bookmark | the progress in a pipe                          |
-//! | file/    | follows a file through restarts and rotations   |
+//! | file        | purpose                                         |
+//! |-------------|-------------------------------------------------|
+//! | table       | the columns, and the ways to fill them from CSV |
+//! | parser      | turns each line into an INSERT                  |
+//! | line_layout | what earlier lines have shown about the format  |
+//! | signs       | chooses the decimal sign of each number         |
+//! | skipped     | remembers the lines that `--skip-lines` has hit |
+//! | fit         | notices that no line fits                       |
+//! | inserts     | the waiting rows, and keys without a column     |
+//! | sender      | stores rows together with the progress          |
+//! | requests    | the requests, and the SQL for the progress      |
+//! | outage      | waits between attempts                          |
+//! | bookmark    | the progress in a pipe                          |
+//! | file/       | follows a file through restarts and rotations   |
 
 mod bookmark;
 mod file;
 mod fit;
+mod inserts;
+mod line_layout;
 mod outage;
 mod parser;
 mod requests;
 mod sender;
+mod signs;
 mod skipped;
 mod table;
 
 use std::io::{self, BufRead as _, BufReader};
+use std::os::unix::fs::FileTypeExt as _;
+use std::time::{Duration, Instant};
 
 use self::bookmark::PipeBookmark;
 pub(in crate::client) use self::file::followed_tables;
 pub(super) use self::file::{from_file, is_of_file};
-use self::parser::{LineLayout, LineParser};
+use self::line_layout::LineLayout;
+use self::parser::LineParser;
 use self::requests::TransactionAnswer;
 use self::sender::{OnceSender, REQUEST_BYTES_MAX, REQUEST_ROWS_MAX};
 use self::table::FollowedTable;
@@ -39,6 +49,13 @@ use crate::client::failure::Failure;
 use crate::client::results::StatementError;
 use crate::client::session::Session;
 use crate::client::sql::source;
+use crate::client::terminal;
+use crate::os::fs;
+use crate::util::advice::advice;
+
+/// How long a pipe is still read after its lines have shown that none fits. A device may print a
+/// long boot log just before its first reading, and lines that are not read from a pipe are lost.
+const LAST_CHANCE: Duration = Duration::from_secs(5);
 
 /// Stores the lines of a pipe, until its end or a signal.
 pub(super) fn from_pipe(
@@ -53,7 +70,7 @@ pub(super) fn from_pipe(
     let table = FollowedTable::fetch(import, session, pipe)?;
     let mut parser = LineParser::new(&table, name, LineLayout::default())?;
     let (mut sender, mut bookmark) = (OnceSender::new(&table), PipeBookmark::new(name));
-    let mut number = 0;
+    let (mut number, mut verdict) = (0, None);
     loop {
         let has_more = gather(&table, &mut input, &mut parser, &mut number);
         sender.send(session, &mut bookmark, &parser.rows)?;
@@ -63,11 +80,24 @@ pub(super) fn from_pipe(
             break;
         }
         table.report_new_notes(session);
-        if !pipe.is_closed() {
-            sender.check_fit()?;
+        if pipe.is_closed() || sender.has_fitted() {
+            continue;
+        }
+        verdict =
+            verdict.or_else(|| Some((sender.check_fit().err()?, Instant::now() + LAST_CHANCE)));
+        let has_expired = |(_, deadline): &mut (Failure, Instant)| {
+            if input.buffer().is_empty() {
+                !pipe.await_input(*deadline)
+            } else {
+                Instant::now() > *deadline
+            }
+        };
+        if let Some((failure, _)) = verdict.take_if(has_expired) {
+            return Err(failure);
         }
     }
     if !pipe.is_signalled() {
+        explain_end_of_named_pipe(import, session);
         let trial = parser.trial()?;
         let trial: Vec<&str> = trial.iter().map(String::as_str).collect();
         if !trial.is_empty()
@@ -81,6 +111,24 @@ pub(super) fn from_pipe(
     }
     import.report(session, &table.types.notes().borrow());
     Ok(())
+}
+
+/// A named pipe ends when its last writer closes it, unless the import holds it open for writing.
+fn explain_end_of_named_pipe(import: &ImportCommand, session: &Session) {
+    let is_stdin = import.file == "-";
+    // An anonymous pipe has no path.
+    let Ok(path) = fs::canonicalize(if is_stdin { "/dev/stdin" } else { &import.file }) else {
+        return;
+    };
+    if fs::metadata(&path).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+        let path = path.display();
+        let redirection = if is_stdin { advice!("<> {}", path) } else { advice!("3<> {}", path) };
+        session.terminal.remark(format_args!(
+            "the last writer has closed {path}, so the import ends. To keep it running while \
+             writers come and go, run: {} {redirection}",
+            terminal::command_line()
+        ));
+    }
 }
 
 /// Reads the lines after `number` until they fill a request or pause. Returns whether more may come.
@@ -103,7 +151,8 @@ fn gather(
         }
         line.pop();
         *number += 1;
-        parser.read(*number, &line, || pipe.arrival(*number))?;
+        let sample = || [input.buffer(), &pipe.peek()].concat();
+        parser.read(*number, &line, || pipe.arrival(*number), &sample)?;
         if bytes > REQUEST_BYTES_MAX {
             break;
         }

@@ -8,22 +8,20 @@
 //! names something else too, the import ends, because later values would go into wrong columns.
 //!
 //! The first line that fits the table decides the separator. Without a header, the next lines may
-//! outvote it. An ambiguous one, such as `attic;18,5`, ends the import. Without `--decimal`, a
-//! point is a decimal point. A comma is a decimal comma between semicolons, and is bad between tabs
-//! or bars. A line that mixes `1.234` and decimal commas with those before it is bad. Empty rows
-//! are skipped. A last line of CSV without a line end is bad, because it may be cut short.
+//! outvote it. An ambiguous one, such as `attic;18,5`, ends the import. Empty rows are skipped. A
+//! last line of CSV without a line end is bad, because it may be cut short.
 
+use std::cell::Cell;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
-use super::skipped::SkippedLines;
+use super::inserts::{LineInsert, LineRows};
+use super::line_layout::LineLayout;
+use super::signs::SignedRow;
 use super::table::{CsvReading, FollowedTable};
 use crate::client::failure::{Failure, Status};
 use crate::client::sql::import::csv::CsvRecord;
 use crate::client::sql::import::detect::{self, AmbiguousSeparator, SEPARATORS};
 use crate::client::sql::import::jsonl::{self, JsonInserts};
-use crate::client::sql::import::numbers::ShownSign;
 use crate::client::sql::import::options::{EmptyRows, TotalRows};
 use crate::client::sql::import::{columns, layout, record, rows};
 use crate::client::terminal;
@@ -34,56 +32,6 @@ use crate::os::fs;
 const SEPARATOR_PROOFS: u8 = 3;
 
 const CHECK_COLUMNS: &str = "this line looks like a header: check that --columns still fits";
-
-/// How the lines are read. It is stored with the position in a file.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LineLayout {
-    /// Empty if the line that was taken for the header looks like a row.
-    header: Option<String>,
-    separator: Option<u8>,
-    /// Whether a space belongs to the separator.
-    is_spaced: bool,
-    is_json: bool,
-    /// How many more lines must fit the separator before it is settled.
-    #[serde(default)]
-    proofs_missing: u8,
-    #[serde(default)]
-    sign: ShownSign,
-    #[serde(default)]
-    skipped: SkippedLines,
-}
-
-impl LineLayout {
-    /// Forgets the format, and keeps what holds for the whole stream.
-    fn without_format(&self) -> Self {
-        Self { sign: self.sign, skipped: self.skipped.clone(), ..Self::default() }
-    }
-
-    /// Whether the line is a piece of the header, or the header behind a line that was cut short.
-    fn has_cut_header(&self, line: &[u8]) -> bool {
-        let (Some(header), line) = (&self.header, String::from_utf8_lossy(line)) else {
-            return false;
-        };
-        let is_new_column = |before: &str| {
-            before.starts_with(char::is_alphabetic)
-                && before.bytes().last().is_some_and(|it| self.separator == Some(it))
-        };
-        !header.is_empty()
-            && (header.contains(&*line)
-                || line.strip_suffix(header.as_str()).is_some_and(|before| !is_new_column(before)))
-    }
-}
-
-/// Rows that wait to be sent.
-#[derive(Default)]
-pub(super) struct LineRows {
-    /// The name of the input for messages.
-    pub(super) name: String,
-    /// The line of each row, and its INSERT.
-    pub(super) inserts: Vec<(u64, String)>,
-    pub(super) create: Option<String>,
-    pub(super) is_csv: bool,
-}
 
 pub(super) struct LineParser<'t> {
     pub(super) layout: LineLayout,
@@ -99,6 +47,8 @@ pub(super) struct LineParser<'t> {
     /// Why the first line was no header.
     no_header: Option<String>,
     has_rows: bool,
+    /// The last line that a sample has covered. No line is sampled twice.
+    sampled: Cell<u64>,
 }
 
 impl<'t> LineParser<'t> {
@@ -125,21 +75,24 @@ impl<'t> LineParser<'t> {
             assumed_header: None,
             no_header: None,
             has_rows: false,
+            sampled: Cell::new(0),
         })
     }
 
-    /// Adds the row of a line, or reports the line. Fails if the import cannot go on.
+    /// Adds the row of a line, or reports the line. Fails if the import cannot go on. `sample`
+    /// returns the following lines that are available, each with a line feed.
     pub(super) fn read(
         &mut self,
         number: u64,
         line: &[u8],
         arrival: impl FnOnce() -> i64,
+        sample: &dyn Fn() -> Vec<u8>,
     ) -> Result<(), Failure> {
         self.number = number;
         if number == 1 {
             detect::refuse_other_format(&self.rows.name, &[line, b"\n"].concat())?;
         }
-        match self.statement(line) {
+        match self.statement(line, sample) {
             Ok(None) => {}
             Ok(Some(statement)) => {
                 let mut sql = String::from_utf8(statement).expect("every part of it is UTF-8");
@@ -147,7 +100,8 @@ impl<'t> LineParser<'t> {
                 if let Some(stamp) = &self.table.stamp {
                     stamp.push_value(&mut sql, arrival());
                 }
-                self.rows.inserts.push((number, sql));
+                let values = if self.layout.is_json { self.objects.values() } else { Vec::new() };
+                self.rows.inserts.push(LineInsert { line: number, sql, values });
                 (self.has_rows, self.assumed_header) = (true, None);
             }
             Err(why) if why.status == Status::BadFile => self.table.pipe.leave_out(&why.text),
@@ -171,12 +125,16 @@ impl<'t> LineParser<'t> {
         Ok(create.into_iter().chain([rows::trial(&import.table, &inserts.names)]).collect())
     }
 
-    fn statement(&mut self, line: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    fn statement(
+        &mut self,
+        line: &[u8],
+        sample: &dyn Fn() -> Vec<u8>,
+    ) -> Result<Option<Vec<u8>>, Failure> {
         let import = self.table.import;
         if self.skips(line) {
             return Ok(None);
         } else if line.trim_ascii().is_empty() {
-            return if self.readings.is_empty() { Ok(None) } else { self.csv_row(line) };
+            return if self.readings.is_empty() { Ok(None) } else { self.csv_row(line, sample) };
         } else if self.number == 1
             && !import.tsv
             && let Some((separator, _)) = detect::declared_separator(line, false)
@@ -192,7 +150,7 @@ impl<'t> LineParser<'t> {
         } else if self.layout.is_json {
             self.json_row(line).map(Some)
         } else {
-            self.csv_row(line)
+            self.csv_row(line, sample)
         }
     }
 
@@ -435,7 +393,11 @@ impl<'t> LineParser<'t> {
         self.decide_separator(line)
     }
 
-    fn csv_row(&mut self, line: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    fn csv_row(
+        &mut self,
+        line: &[u8],
+        sample: &dyn Fn() -> Vec<u8>,
+    ) -> Result<Option<Vec<u8>>, Failure> {
         if self.layout.separator.is_none() {
             self.decide_separator(line)?;
         } else if self.layout.proofs_missing > 0 {
@@ -466,11 +428,16 @@ impl<'t> LineParser<'t> {
             inserts.sums.add(&record);
         }
         inserts.is_spaced = self.layout.is_spaced && !import.tsv;
+        let row = SignedRow { table, input: name, reading: &self.readings[index], record: &record };
+        let new_sample = || {
+            let lines = if number > self.sampled.get() { sample() } else { return Vec::new() };
+            self.sampled.set(number + lines.split(|byte| *byte == b'\n').skip(1).count() as u64);
+            lines
+        };
+        let signs = self.layout.signs.choose(row, &new_sample);
+        let inserts = &mut self.readings[index].inserts;
+        inserts.types.signs = signs.map_err(|error| rows::bad(name, number, error))?;
         let statement = inserts.statement(&record).map_err(|why| rows::bad(name, number, why))?;
-        let types = &inserts.types;
-        let numbers = record.texts().filter(|(at, _)| types.is_number(*at)).map(|(_, text)| text);
-        let checked = types.numbers.check_row(&mut self.layout.sign, numbers);
-        checked.map_err(|why| rows::bad(name, number, why))?;
         table.check_row(name, &record, &inserts.names)?;
         if import.create && self.rows.create.is_none() {
             self.rows.create = Some(rows::create(import, &inserts.names, " TEXT"));

@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use super::fit::FitWatch;
+use super::inserts::{LineInsert, LineRows, MissingColumns};
 use super::outage::Outage;
-use super::parser::LineRows;
 use super::requests::{TransactionAnswer, post};
 use super::table::FollowedTable;
 use crate::client::failure::{Failure, Status};
@@ -60,11 +60,18 @@ pub(super) struct OnceSender<'t> {
     /// Whether the latest request has found the table.
     has_table: bool,
     fit: FitWatch,
+    missing: MissingColumns<'t>,
 }
 
 impl<'t> OnceSender<'t> {
     pub(super) fn new(table: &'t FollowedTable<'t>) -> Self {
-        Self { table, pipe: table.pipe, has_table: false, fit: FitWatch::default() }
+        Self {
+            table,
+            pipe: table.pipe,
+            has_table: false,
+            fit: FitWatch::default(),
+            missing: MissingColumns::new(table),
+        }
     }
 
     /// Stores or reports each row. Stops and returns false if the record has moved.
@@ -77,11 +84,15 @@ impl<'t> OnceSender<'t> {
         let mut parts =
             requests(&rows.inserts, self.table.import.batch.unwrap_or(REQUEST_ROWS_MAX));
         parts.reverse();
-        while let Some(inserts @ [.., (last, sql)]) = parts.pop() {
+        if !parts.is_empty() {
+            self.missing.refresh(session, &rows.inserts);
+        }
+        while let Some(inserts @ [.., LineInsert { line: last, sql, .. }]) = parts.pop() {
             let (name, count) = (&rows.name, inserts.len() as u64);
             let stored = match self.deliver(session, record, rows, inserts)? {
                 Delivery::Stored => {
                     record.advance(*last);
+                    self.missing.report(name, inserts);
                     self.fit.has_fitted = true;
                     count
                 }
@@ -103,7 +114,8 @@ impl<'t> OnceSender<'t> {
                          their key has since expired or gone with a restore. Look, and run what \
                          is missing:",
                     );
-                    for (line, sql) in inserts {
+                    for insert in inserts {
+                        let (line, sql) = (insert.line, self.missing.statement(insert));
                         terminal::warn(format_args!("{sql} -- {name}:{line}"));
                     }
                     self.pipe.state().counts.unknown += count;
@@ -113,6 +125,10 @@ impl<'t> OnceSender<'t> {
             self.pipe.settle(*last, stored);
         }
         Ok(true)
+    }
+
+    pub(super) fn has_fitted(&self) -> bool {
+        self.fit.has_fitted
     }
 
     /// Fails if the lines so far show that none will fit.
@@ -135,12 +151,12 @@ impl<'t> OnceSender<'t> {
         session: &mut Session,
         record: &mut dyn ProgressRecord,
         rows: &LineRows,
-        inserts: &[(u64, String)],
+        inserts: &[LineInsert],
     ) -> Result<Delivery, Failure> {
         let mut outage = Outage::default();
         loop {
             self.pipe.check_grace()?;
-            let is_in_doubt = self.pipe.state().counts.in_doubt >= inserts[0].0;
+            let is_in_doubt = self.pipe.state().counts.in_doubt >= inserts[0].line;
             let has_worked = self.pipe.state().counts.stored > 0;
             match self.attempt(session, record, rows, inserts) {
                 Ok(None) => {}
@@ -163,14 +179,15 @@ impl<'t> OnceSender<'t> {
         session: &mut Session,
         record: &mut dyn ProgressRecord,
         rows: &LineRows,
-        inserts: &[(u64, String)],
+        inserts: &[LineInsert],
     ) -> Result<Option<Delivery>, Failure> {
-        let (first, last) = (inserts[0].0, inserts[inserts.len() - 1].0);
+        let (first, last) = (inserts[0].line, inserts[inserts.len() - 1].line);
         let guards = record.guards(session, first..=last)?;
         let mut statements: Vec<&str> = guards.iter().map(String::as_str).collect();
         statements.extend(if self.has_table { None } else { rows.create.as_deref() });
         let first_row = statements.len();
-        statements.extend(inserts.iter().map(|(_, sql)| sql.as_str()));
+        let sql: Vec<_> = inserts.iter().map(|insert| self.missing.statement(insert)).collect();
+        statements.extend(sql.iter().map(|sql| &**sql));
 
         let earlier_doubt = self.pipe.state().counts.in_doubt;
         self.pipe.state().counts.in_doubt = earlier_doubt.max(last);
@@ -192,6 +209,11 @@ impl<'t> OnceSender<'t> {
         let is_guard = why.cause == Some(SqlCause::NotNull) && index < guards.len();
         if is_guard || (index == 0 && why.cause == Some(SqlCause::NoTable)) {
             Ok(record.explain(index, earlier_doubt >= first))
+        } else if why.cause == Some(SqlCause::NoInsertColumn)
+            && index >= first_row
+            && self.missing.learn(&inserts[index - first_row], &why.message)
+        {
+            Ok(None)
         } else if index < first_row || concerns_all_rows(&why, rows) {
             self.has_table = false;
             Err(Failure::refused(why.message))
@@ -202,10 +224,10 @@ impl<'t> OnceSender<'t> {
 }
 
 /// Cuts rows into requests, none of which is empty.
-fn requests(inserts: &[(u64, String)], rows_max: u32) -> Vec<&[(u64, String)]> {
+fn requests(inserts: &[LineInsert], rows_max: u32) -> Vec<&[LineInsert]> {
     let (mut rows, mut bytes) = (0, 0);
-    let is_last = |(_, sql): &(u64, String)| {
-        (rows, bytes) = (rows + 1, bytes + sql.len());
+    let is_last = |insert: &LineInsert| {
+        (rows, bytes) = (rows + 1, bytes + insert.sql.len());
         let is_full = rows >= rows_max || bytes > REQUEST_BYTES_MAX;
         if is_full {
             (rows, bytes) = (0, 0);

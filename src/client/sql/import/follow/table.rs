@@ -10,7 +10,7 @@ use crate::client::session::Session;
 use crate::client::sql::import::columns;
 use crate::client::sql::import::csv::{CsvDialect, CsvRecord};
 use crate::client::sql::import::detect::SEPARATORS;
-use crate::client::sql::import::numbers::{self, NumberParser};
+use crate::client::sql::import::numbers::{self, Decimal, NumberParser};
 use crate::client::sql::import::options::ImportCommand;
 use crate::client::sql::import::pipe::Pipe;
 use crate::client::sql::import::record::{self, CsvInserts};
@@ -30,7 +30,9 @@ pub(super) struct FollowedTable<'i> {
     unread: Cell<Option<Failure>>,
     /// Whether rows have come without and with a field for the id.
     id_uses: Cell<[bool; 2]>,
-    reported: Cell<[bool; 3]>,
+    reported: Cell<[bool; 4]>,
+    /// Whether the user was told that a number like `1.234` was read as thousands.
+    pub(super) has_reported_thousands: Cell<bool>,
 }
 
 /// One way to read a line.
@@ -62,14 +64,29 @@ impl<'i> FollowedTable<'i> {
         let stamp = import.stamp.as_ref().map(|it| ArrivalStamp::new(it, &columns)).transpose()?;
         let mut types = ValueConverter::new(NumberParser::new(None, true), import.misfits);
         types.set_columns(unread.is_none().then_some(&columns[..]));
-        let (id_uses, reported) = Default::default();
-        Ok(Self { import, pipe, types, stamp, id, unread: Cell::new(unread), id_uses, reported })
+        let (id_uses, reported, has_reported_thousands) = Default::default();
+        Ok(Self {
+            import,
+            pipe,
+            types,
+            stamp,
+            id,
+            unread: Cell::new(unread),
+            id_uses,
+            reported,
+            has_reported_thousands,
+        })
     }
 
     /// The separators that are possible, if the stream has shown this one or none.
     pub(super) fn separators(&self, shown: Option<u8>) -> Vec<u8> {
         let known = self.import.separator.or(self.import.tsv.then_some(b'\t')).or(shown);
         known.map_or_else(|| SEPARATORS.map(|(it, _)| it).to_vec(), |it| vec![it])
+    }
+
+    /// The decimal sign, if an option or the separator leaves no choice.
+    pub(super) fn fixed_decimal(&self, separator: u8) -> Option<Decimal> {
+        self.import.decimal.or((self.import.tsv || separator == b',').then_some(Decimal::Point))
     }
 
     pub(super) fn dialect(&self, separator: u8, line: u64) -> CsvDialect {
@@ -190,8 +207,7 @@ impl<'i> FollowedTable<'i> {
         width: usize,
     ) -> Result<CsvReading, Failure> {
         let mut inserts = CsvInserts::new(self.import, self.types.clone());
-        inserts.types.numbers =
-            NumberParser::of_stream(self.import.decimal, self.dialect(separator, 0));
+        inserts.types.numbers = NumberParser::new(self.fixed_decimal(separator), true);
         (inserts.names, inserts.width) = (inserts.types.choose(names), Some(width));
         let mut names = inserts.names.clone();
         if let Some(stamp) = &self.stamp {
@@ -230,7 +246,8 @@ impl<'i> FollowedTable<'i> {
     pub(super) fn report_new_notes(&self, session: &Session) {
         let notes = self.types.notes();
         let notes = notes.borrow();
-        let kinds = [notes.is_unchecked, notes.nulls > 0, notes.count > 0];
+        let kinds =
+            [notes.is_unchecked, notes.nulls > 0, notes.count > 0, notes.first_nul_line.is_some()];
         if self.reported.replace(kinds) != kinds {
             self.import.report(session, &notes);
         }

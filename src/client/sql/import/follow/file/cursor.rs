@@ -7,7 +7,7 @@ use encoding_rs::Encoding;
 use super::content::{FileText, PIECE_BYTES};
 use super::folder::{self, FolderFile};
 use super::position::{FileMark, FilePoint, checksum, keeps_point};
-use crate::client::sql::import::follow::parser::LineLayout;
+use crate::client::sql::import::follow::line_layout::LineLayout;
 use crate::client::sql::import::lines::{self, BadLine, LineSplitter, WholeLine};
 
 pub(super) struct FileCursor {

@@ -69,6 +69,7 @@ pub(in crate::client::sql::import) fn from_file(
         stored: StoredPosition::new(import).map_err(unreadable)?,
         plan: ReadingPlan::default(),
         cut_files: BTreeSet::new(),
+        has_rested: false,
     };
     follower.resume(session)?;
     while !pipe.is_signalled() {
@@ -81,10 +82,10 @@ pub(in crate::client::sql::import) fn from_file(
             follower.store(session, index, piece)?;
             table.report_new_notes(session);
             if is_at_end {
-                follower.rest()?;
+                follower.rest(session)?;
             }
         } else {
-            follower.rest()?;
+            follower.rest(session)?;
         }
     }
     Ok(())
@@ -98,6 +99,7 @@ struct FileFollower<'t> {
     plan: ReadingPlan,
     /// The rotated files whose bad end was reported.
     cut_files: BTreeSet<InodeBirth>,
+    has_rested: bool,
 }
 
 impl FileFollower<'_> {
@@ -191,20 +193,29 @@ impl FileFollower<'_> {
             let text = std::mem::take(&mut line.text);
             line.fault = Some(BadLine::Rest(String::from_utf8_lossy(&text).into_owned()));
         }
-        let parsed: Result<(), Failure> = piece.lines.iter().try_for_each(|line| {
-            last += 1;
-            if let Some(why) = &line.fault {
-                pipe.leave_out(&format!("{name}:{last}: {why}"));
-            }
-            if !matches!(line.fault, Some(BadLine::Rest(_))) {
-                parser.read(last, &line.text, || now)?;
-            }
-            if piece.layouts.last().is_none_or(|(_, layout)| *layout != parser.layout) {
-                piece.layouts.push((last, parser.layout.clone()));
-            }
-            Ok(())
-        });
-        piece.first_row = parser.rows.inserts.first().map(|(line, _)| *line);
+        let parsed: Result<(), Failure> =
+            piece.lines.iter().zip(1..).try_for_each(|(line, next)| {
+                last += 1;
+                if let Some(why) = &line.fault {
+                    pipe.leave_out(&format!("{name}:{last}: {why}"));
+                }
+                if !matches!(line.fault, Some(BadLine::Rest(_))) {
+                    let later = piece.lines[next..].iter();
+                    let sample = || {
+                        later
+                            .clone()
+                            .flat_map(|line| line.text.iter().chain(b"\n"))
+                            .copied()
+                            .collect()
+                    };
+                    parser.read(last, &line.text, || now, &sample)?;
+                }
+                if piece.layouts.last().is_none_or(|(_, layout)| *layout != parser.layout) {
+                    piece.layouts.push((last, parser.layout.clone()));
+                }
+                Ok(())
+            });
+        piece.first_row = parser.rows.inserts.first().map(|insert| insert.line);
         // A power cut then takes no stored line from the file. Not every file system can do this,
         // and the points of the mark are for those.
         fs::sync_foreign(&cursor.text.file).ok();
@@ -226,8 +237,15 @@ impl FileFollower<'_> {
     }
 
     /// Lets lines gather. A file is given up only here, because good lines may follow many bad ones.
-    fn rest(&mut self) -> Result<(), Failure> {
+    fn rest(&mut self, session: &Session) -> Result<(), Failure> {
         self.sender.check_fit()?;
+        if !std::mem::replace(&mut self.has_rested, true) {
+            session.terminal.remark(format_args!(
+                "waiting for more lines in {}, until a signal. Only an import from standard input \
+                 stops at the end of a file",
+                self.path.display()
+            ));
+        }
         std::thread::sleep(POLL_TIME);
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::sql::import::follow::parser::LineLayout;
+use crate::client::sql::import::follow::line_layout::LineLayout;
 
 /// The bytes before a point that its checksum covers: several lines, as one may be repeated.
 pub(super) const WINDOW_BYTES: usize = 1024;

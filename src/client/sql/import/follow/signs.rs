@@ -1,0 +1,200 @@
+//! Chooses the decimal sign of numbers like `1.234` in a stream that is not separated by commas.
+//!
+//! As in a whole file, unambiguous numbers such as `987,5` decide, and those in a sample of the
+//! following lines count too. A stream differs in two ways, because it cannot be corrected and
+//! imported again:
+//!
+//! * An unambiguous number is always accepted, and the majority of recent ones decides. A garbled
+//!   line therefore does not change how later lines are read. Each column has its own majority. A
+//!   column without one follows the others, if those agree.
+//! * Without any evidence, a point is assumed to be a decimal point, and a comma between semicolons
+//!   to be a decimal comma. The user is warned, and is told if later numbers contradict that.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::table::{CsvReading, FollowedTable};
+use crate::client::sql::import::csv::CsvRecord;
+use crate::client::sql::import::numbers::{BadNumber, Decimal, SeparatorHint};
+use crate::client::terminal;
+
+/// A majority survives two garbled numbers in a row. The bound lets it follow a replaced device.
+const LEAD_MAX: i8 = 3;
+
+/// What the numbers of a stream have shown. It is stored with the position in a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DecimalSigns {
+    #[serde(default, rename = "sign")]
+    assumed: AssumedSign,
+    /// For each column, the number of decimal points minus the number of decimal commas.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    leads: BTreeMap<String, i8>,
+}
+
+/// The sign with which an ambiguous number was stored for lack of evidence.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum AssumedSign {
+    #[default]
+    Nothing,
+    #[serde(rename = "AssumedPoint")]
+    Point,
+    Comma,
+}
+
+/// A row of CSV with the reading that fits it.
+#[derive(Clone, Copy)]
+pub(super) struct SignedRow<'r> {
+    pub(super) table: &'r FollowedTable<'r>,
+    /// The name of the input for messages.
+    pub(super) input: &'r str,
+    pub(super) reading: &'r CsvReading,
+    pub(super) record: &'r CsvRecord,
+}
+
+struct RowNumber<'r> {
+    index: usize,
+    column: &'r str,
+    text: &'r str,
+    hint: SeparatorHint,
+}
+
+impl<'r> SignedRow<'r> {
+    /// The numbers that contain a point or a comma. A row of the wrong width has none.
+    fn numbers(self) -> Vec<RowNumber<'r>> {
+        let inserts = &self.reading.inserts;
+        if inserts.width != Some(self.record.len()) {
+            return Vec::new();
+        }
+        let numbers = inserts.numbers(self.record).filter_map(|(index, text)| {
+            let (column, hint) = (inserts.names.get(index)?, SeparatorHint::from_number(text));
+            (hint != SeparatorHint::Nothing).then_some(RowNumber { index, column, text, hint })
+        });
+        numbers.collect()
+    }
+
+    fn warn(self, number: &RowNumber<'_>, what: &str) {
+        terminal::print_error(format_args!(
+            "{}:{}: the number {:?} {what}: give --decimal comma or --decimal point to say which \
+             sign stands before the decimals",
+            self.input, self.record.line, number.text
+        ));
+    }
+}
+
+impl DecimalSigns {
+    /// Returns the decimal sign of each field that needs one. `sample` returns the lines after the
+    /// row, and is only called if they are needed.
+    pub(super) fn choose(
+        &mut self,
+        row: SignedRow<'_>,
+        sample: &dyn Fn() -> Vec<u8>,
+    ) -> Result<Vec<Option<Decimal>>, BadNumber> {
+        if row.table.fixed_decimal(row.reading.separator).is_some() {
+            return Ok(Vec::new());
+        }
+        let numbers = row.numbers();
+        self.check_assumption(row, &numbers);
+        self.count(&numbers);
+        let is_open = |number: &RowNumber<'_>| {
+            !matches!(number.hint, SeparatorHint::Decimal(_))
+                && self.majority(number.column).is_none()
+        };
+        if self.assumed == AssumedSign::Nothing && numbers.iter().any(is_open) {
+            self.count_sample(row, &sample());
+        }
+        let mut signs = vec![None; row.record.len()];
+        for number in &numbers {
+            signs[number.index] = Some(self.sign(row, number)?);
+        }
+        Ok(signs)
+    }
+
+    /// Reports the first decimal comma after numbers like `1.234` were stored as fractions.
+    fn check_assumption(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>]) {
+        let contradicts = |number: &&RowNumber<'_>| {
+            number.hint == SeparatorHint::Decimal(Decimal::Comma)
+                && self.majority(number.column).is_none()
+        };
+        if self.assumed == AssumedSign::Point
+            && let Some(number) = numbers.iter().find(contradicts)
+        {
+            let what = "has a decimal comma, but earlier numbers like 1.234 were stored with a \
+                        decimal point, so check those rows";
+            row.warn(number, what);
+            row.table.pipe.state().counts.has_misread_numbers = true;
+            self.assumed = AssumedSign::Nothing;
+        }
+    }
+
+    fn count(&mut self, numbers: &[RowNumber<'_>]) {
+        for number in numbers {
+            let SeparatorHint::Decimal(sign) = number.hint else { continue };
+            let vote = if sign == Decimal::Comma { -1 } else { 1 };
+            let lead = self.leads.entry(number.column.to_owned()).or_default();
+            *lead = lead.saturating_add(vote).clamp(-LEAD_MAX, LEAD_MAX);
+        }
+    }
+
+    fn count_sample(&mut self, row: SignedRow<'_>, sample: &[u8]) {
+        let skipped = row.table.import.skipped();
+        let lines = sample.split_inclusive(|byte| *byte == b'\n');
+        for (line, number) in lines.zip(row.record.line + 1..) {
+            if let Some(line) = line.strip_suffix(b"\n")
+                && !skipped.has(number)
+                && let Some(record) = row.table.record(line, row.reading.separator)
+            {
+                self.count(&SignedRow { record: &record, ..row }.numbers());
+            }
+        }
+    }
+
+    fn majority(&self, column: &str) -> Option<Decimal> {
+        let sign = |lead: &i8| match lead {
+            ..0 => Some(Decimal::Comma),
+            0 => None,
+            1.. => Some(Decimal::Point),
+        };
+        self.leads.get(column).and_then(sign).or_else(|| {
+            let mut signs = self.leads.values().filter_map(sign);
+            signs.next().filter(|first| signs.all(|other| other == *first))
+        })
+    }
+
+    fn sign(&mut self, row: SignedRow<'_>, number: &RowNumber<'_>) -> Result<Decimal, BadNumber> {
+        let (written, assumption) = match number.hint {
+            SeparatorHint::Decimal(sign) => return Ok(sign),
+            SeparatorHint::CommaInDoubt => (Decimal::Comma, AssumedSign::Comma),
+            SeparatorHint::PointInDoubt | SeparatorHint::Nothing => {
+                (Decimal::Point, AssumedSign::Point)
+            }
+        };
+        if self.assumed == assumption {
+            return Ok(written);
+        } else if let Some(sign) = self.majority(number.column) {
+            if sign != written && !row.table.has_reported_thousands.replace(true) {
+                row.warn(number, "is read as thousands, because of the other numbers");
+            }
+            return Ok(sign);
+        }
+        let may_assume = written == Decimal::Point || row.reading.separator == b';';
+        if self.assumed != AssumedSign::Nothing || !may_assume {
+            return Err(BadNumber::InDoubt(number.text.into()));
+        }
+        row.warn(number, "may have decimals or thousands, and is read with decimals");
+        self.assumed = assumption;
+        Ok(written)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::line_layout::LineLayout;
+
+    #[test]
+    fn a_position_without_leads_is_read_and_written_unchanged() {
+        let json = r#"{"header":"n;a","separator":59,"is_spaced":false,"is_json":false,"proofs_missing":0,"sign":"AssumedPoint","skipped":{"checksums":{"1":7}}}"#;
+        let layout: LineLayout = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&layout).unwrap(), json);
+    }
+}

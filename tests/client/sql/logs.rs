@@ -1,0 +1,206 @@
+//! Imports of what loggers really write: local numbers, new keys, NaN, NUL bytes and stray quotes.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use serde_json::json;
+
+use super::pipes::{await_message, await_rows};
+use crate::client::program::{RunOutput, Running, quorlite};
+use crate::support::programs::client_program;
+use crate::support::server::Server;
+
+/// The options of the three ways to import from a pipe.
+const MODES: [&[&str]; 3] = [&[], &["--batch=100"], &["--follow"]];
+
+fn server() -> Server {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(note TEXT, n NUMERIC, x REAL)"]);
+    server
+}
+
+/// Imports `input` into the emptied table.
+fn import(server: &Server, options: &[&str], input: &str) -> RunOutput {
+    server.execute(&["DELETE FROM t"]);
+    quorlite(server, &[&["import", "-", "t"], options].concat()).input(input).run()
+}
+
+fn follow(server: &Server, options: &[&str]) -> Running {
+    quorlite(server, &[&["import", "--follow", "-", "t"], options].concat()).start_piped()
+}
+
+/// A shell that runs `line` in the scratch directory, with the client in its `PATH`.
+fn shell(server: &Server, line: &str) -> Command {
+    let programs = std::path::Path::new(client_program()).parent().unwrap().display();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).current_dir(server.scratch()).stdin(Stdio::null());
+    shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()));
+    shell.env("HOME", server.scratch()).env("QUORLITE_HOST", server.http().to_string());
+    shell
+}
+
+#[test]
+fn other_numbers_decide_the_decimal_sign_in_every_mode() {
+    let server = server();
+    for (input, rows) in [
+        ("note;n\na;1.234\nb;987,5\nc;1.002\n", "1234,987.5,1002"),
+        ("note\tn\na\t1,234\nb\t2,5\n", "1.234,2.5"),
+        ("note|n\na|2.5\nb|1,234\n", "2.5,1234"),
+        ("n;x\n1.234;2,5\n", "1234"),
+    ] {
+        for mode in MODES {
+            import(&server, mode, input).expect();
+            assert_eq!(server.value("SELECT group_concat(n) FROM t"), rows, "{mode:?}");
+        }
+    }
+    fs::write(server.scratch().join("log"), "note;n\na;2.345\nb;1,5\n").unwrap();
+    let _client = quorlite(&server, &["import", "--follow", "log", "t"]).start();
+    await_rows(&server, "1234,2345,1.5");
+    await_message(&server, "waiting for more lines in log");
+}
+
+#[test]
+fn a_stream_without_agreement_or_evidence_is_still_stored() {
+    let server = server();
+    for (input, rows, warning) in [
+        ("note\tn\na\t3.301\nb\t3.302\n", "3.301,3.302", "is read with decimals"),
+        ("note;n\na;1,234\n", "1.234", "is read with decimals"),
+        ("x;n\n1.5;0,987\n1.5;1,234\n", "0.987,1.234", ""),
+        ("note;n\na;1,5\na;2,5\na;1.23\na;1.234\n", "1.5,2.5,1.23,1234", "as thousands"),
+    ] {
+        let ran = import(&server, &["--follow"], input);
+        assert!(ran.status == Some(0) && ran.stderr.contains(warning), "{ran:?}");
+        assert_eq!(server.value("SELECT group_concat(n) FROM t"), rows);
+    }
+    import(&server, &["--follow"], "note|n\na|1,234\n").fails(7, "--decimal comma");
+}
+
+#[test]
+fn a_late_decimal_comma_is_stored_and_reports_the_earlier_rows() {
+    let server = server();
+    let mut client = follow(&server, &[]);
+    client.feed("note;n\na;1.234\n");
+    await_rows(&server, "1.234");
+    client.feed("b;987,5\nc;1.002\n");
+    assert_eq!(client.status(), Some(7));
+    await_rows(&server, "1.234,987.5,1002");
+    await_message(&server, "stdin:3: the number \"987,5\" has a decimal comma, but earlier");
+}
+
+#[test]
+fn a_new_key_costs_no_row_and_is_stored_once_it_has_a_column() {
+    let server = server();
+    let mut client = follow(&server, &["--stamp=x"]);
+    client.feed("{\"n\":1}\n{\"rssi\":-70,\"n\":2,\"note\":\"a,'b\",\"up\":[1]}\n{\"rssi\":1}\n");
+    await_rows(&server, "1,2");
+    client.feed("{\"n\":3,\"rssi\":-71}\n");
+    await_rows(&server, "1,2,3");
+    server.execute(&["ALTER TABLE t ADD rssi"]);
+    client.feed("{\"n\":4,\"rssi\":-72}\n");
+    assert_eq!(client.status(), Some(7));
+    assert_eq!(
+        server.query("SELECT n, note, rssi FROM t WHERE x > 0"),
+        json!([[1, null, null], [2, "a,'b", null], [3, null, null], [4, null, -72]])
+    );
+    let errors = fs::read_to_string(server.scratch().join("errors")).unwrap();
+    assert_eq!(errors.matches("named rssi, so rows are stored without").count(), 1, "{errors}");
+    assert!(errors.contains("bad lines: 1; rows with values that have no column: 2"), "{errors}");
+
+    let input = "{\"a\":1}\n{\"a\":2,\"b\":3}\n";
+    let create = quorlite(&server, &["import", "--follow", "--create", "-", "new"]);
+    create.input(input).run().fails(7, "rows that are in new: 2");
+}
+
+#[test]
+fn nan_becomes_null_and_infinity_is_stored() {
+    let server = server();
+    let lines =
+        "{\"n\":1,\"x\":nan}\n{\"n\":2,\"x\":NaN,\"note\":\"nan\"}\n{\"x\":-Infinity,\"n\":3}\n";
+    let array = format!("[{}]", lines.trim_end().replace('\n', ","));
+    for (mode, input) in MODES.map(|mode| (mode, lines)).into_iter().chain([(MODES[0], &*array)]) {
+        import(&server, mode, input).fails(0, "became NULL: 2");
+        assert_eq!(
+            server.query("SELECT n, note, x < -1e308 FROM t"),
+            json!([[1, null, null], [2, "nan", null], [3, null, 1]])
+        );
+    }
+}
+
+#[test]
+fn a_line_that_is_cut_by_nul_bytes_is_reported_and_the_next_is_kept() {
+    let server = server();
+    let hole = "\0".repeat(300);
+    for input in [
+        format!("note,n\na,1\ncut{hole}b,2\n"),
+        format!("n,note\n1,a\n7,cut{hole}\n2,b\n"),
+        format!("{{\"n\":1}}\n\n{{\"n\":7{hole}{{\"n\":2}}"),
+    ] {
+        for mode in &MODES[..2] {
+            import(&server, mode, &input).fails(7, "stdin:3: the line is damaged by a run of NUL");
+        }
+        import(&server, &["--follow"], &input).fails(7, "stdin:3: a line has only");
+        await_rows(&server, "1,2");
+    }
+    import(&server, &["--follow"], &format!("n\n1\n{hole}2\n")).fails(0, "NUL bytes");
+    await_rows(&server, "1,2");
+    for mode in MODES {
+        import(&server, mode, "note,n\na\0b\0\0,1\n").fails(0, "line 2 contains NUL bytes");
+        assert_eq!(server.value("SELECT hex(note) FROM t"), "6100620000");
+    }
+}
+
+#[test]
+fn a_long_greeting_does_not_end_the_import() {
+    let server = server();
+    let mut client = follow(&server, &["--no-header", "--columns=note,n"]);
+    client.feed(&format!("{}a,1\n", "boot\n".repeat(1000)));
+    await_rows(&server, "1");
+    assert_eq!(client.status(), Some(7));
+}
+
+#[test]
+fn the_printed_command_outlasts_the_writers_of_a_named_pipe() {
+    let server = server();
+    let write = |number: u32| format!("printf 'n\\n{number}\\n' >'my feed'");
+    assert!(shell(&server, "mkfifo 'my feed'").status().unwrap().success());
+    for input in ["'my feed' t", "- t <'my feed'"] {
+        server.execute(&["DELETE FROM t"]);
+        let line = format!("{} & quorlite import --follow {input}", write(1));
+        let ended = shell(&server, &line).output().unwrap();
+        let errors = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success(), "{errors}");
+        let advice = errors.split_once("run: ").unwrap().1.lines().next().unwrap();
+        let _client = Running(shell(&server, &format!("exec {advice}")).spawn().unwrap());
+        for (number, rows) in [(2, "1,2"), (3, "1,2,3")] {
+            let _writer = Running(shell(&server, &write(number)).spawn().unwrap());
+            await_rows(&server, rows);
+        }
+    }
+    assert!(!import(&server, &["--follow"], "n\n1\n").stderr.contains("writer"));
+}
+
+#[test]
+fn a_stray_quote_is_refused_with_its_line_when_memory_is_limited() {
+    let server = server();
+    for (start, arguments, status, place) in [
+        ("note\\n\"cut", "import - t", 7, "stdin:2: "),
+        ("note\\n\"cut", "import --batch 100 - t", 7, "stdin:2: "),
+        ("{}\\n{\"note\":\"cut", "import --batch 100 - t", 7, "stdin:2: "),
+        ("[{},\\n{\"note\":\"cut", "import - t", 7, "stdin:2: "),
+        ("a,1,1\\n\"cut", "sqlite3 a.db '.import --csv /dev/stdin t'", 1, "line 2: "),
+    ] {
+        let line = format!(
+            "(printf '{start}'; tr '\\0' x </dev/zero) | (ulimit -v 150000; quorlite {arguments})"
+        );
+        let ran = shell(&server, &line).output().unwrap();
+        let errors = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(ran.status.code(), Some(status), "{arguments}: {errors}");
+        assert!(errors.contains(&format!("{place}the record that begins here")), "{errors}");
+    }
+    fs::write(server.scratch().join("large"), format!("note\n\"{}\"\n", "x".repeat(3 << 20)))
+        .unwrap();
+    assert!(
+        shell(&server, "ulimit -v 150000; quorlite import large t").status().unwrap().success()
+    );
+    assert_eq!(server.value("SELECT max(length(note)) FROM t"), 3 << 20);
+}
