@@ -5,12 +5,20 @@
 
 use std::io::{self, Read};
 
+use crate::db::header::MAGIC_PREFIX;
+use crate::db::upload::may_be_file;
 use crate::encrypt;
 use crate::text::Utf8;
 
 /// Completes the phrase "the file is ...".
 pub(super) const ENCRYPTED: &str = "encrypted: load a backup with \"quorlite restore --identity \
                                     KEY FILE\", or pipe the file through \"age -d -i KEY\"";
+
+const DATABASE: &str = "a SQLite database, not SQL text. To replace the cluster's whole database \
+                        with it, run: quorlite restore FILE";
+
+const COMPRESSED: &str = "compressed, not SQL text. Decompress it first, or load it as a backup \
+                          with: quorlite restore FILE";
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -22,7 +30,7 @@ pub(super) struct SqlText<R> {
     chunk: Vec<u8>,
     /// The read position in `chunk`.
     at: usize,
-    /// The first bytes, as far as they tell an encrypted file.
+    /// The first bytes, as far as they identify a backup.
     start: Vec<u8>,
 }
 
@@ -65,9 +73,9 @@ impl<R: Read> SqlText<R> {
                 return Ok(());
             }
             self.start.extend(self.chunk.iter().take(encrypt::START_BYTES - self.start.len()));
-            if encrypt::is_encrypted(&self.start) {
+            if let Some(kind) = backup_kind(&self.start) {
                 self.chunk.clear();
-                let what = format!("the file is {ENCRYPTED}");
+                let what = format!("the file is {kind}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
             if self.chunk.contains(&0) {
@@ -102,6 +110,17 @@ impl<R: Read> SqlText<R> {
             }
         }
         self.chunk = looked;
+    }
+}
+
+/// Completes the phrase "the file is ..." if `start` begins a backup that only `restore` can read.
+fn backup_kind(start: &[u8]) -> Option<&'static str> {
+    if encrypt::is_encrypted(start) {
+        Some(ENCRYPTED)
+    } else if start.starts_with(MAGIC_PREFIX) {
+        Some(DATABASE)
+    } else {
+        may_be_file(start).then_some(COMPRESSED)
     }
 }
 

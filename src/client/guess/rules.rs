@@ -45,6 +45,7 @@ sql|exec|run|eval|shell {sql}               => {sql}
 query|execute -c|-e|--command|--sql|--query={sql} => {1} {sql}
 query|execute {words}                       => {words}
 query {db} {read}                           => query --in={db} {read}
+execute {db} .                              => restore {db} # To load that SQLite file:
 query --db|--database|--file|--backup|--from={db} => query --in={db}
 read|source|apply|migrate -f|--file={any}   => script {any}
 read|source|apply|migrate .                 => script FILE

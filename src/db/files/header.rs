@@ -6,7 +6,7 @@ use crate::db::check::error::LoadError;
 pub(crate) const HEADER_BYTES: usize = 100;
 
 /// A file with this prefix is treated as a database and must have a valid header.
-pub(in crate::db) const MAGIC_PREFIX: &[u8] = b"SQLite format";
+pub(crate) const MAGIC_PREFIX: &[u8] = b"SQLite format";
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
 
