@@ -199,8 +199,11 @@ pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
 }
 
 fn parse_plain(words: &[OsString]) -> Result<Arguments, clap::Error> {
-    let matches = definition().try_get_matches_from(words);
-    Arguments::from_arg_matches_mut(&mut matches.or_else(|error| match_numbers(words, error))?)
+    Arguments::from_arg_matches_mut(&mut matches(words)?)
+}
+
+pub(super) fn matches(words: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    definition().try_get_matches_from(words).or_else(|error| match_numbers(words, error))
 }
 
 /// Tries again with marks before the negative numbers. `clap` takes -.5 and -1e-05 for options.

@@ -10,6 +10,7 @@
 //! |------------------|-------------------------------------------------------|
 //! | `arguments`      | the command line                                      |
 //! | `guess`          | the command that a wrong command line probably means  |
+//! | `misread_help`   | refuses `-h` in the place of a parameter's value      |
 //! | `session`        | the context of a command                              |
 //! | `values`         | parsers for shared option values                      |
 //! | `manual`         | the `man` page and `help` topics                      |
@@ -87,6 +88,7 @@ mod lock;
 mod lost_writes;
 mod manual;
 mod mirror;
+mod misread_help;
 mod node;
 mod output;
 mod parts;
@@ -191,7 +193,7 @@ fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
         Some(text) => io::stdout().write_all(text.as_bytes())?,
         None if !error.use_stderr() => match guess::after_short_help(given) {
             Some(hint) => return Err(Failure::usage(format!("-h asks for the help\n{hint}"))),
-            None => error.print()?,
+            None => misread_help::check(given).and_then(|()| Ok(error.print()?))?,
         },
         None => {
             let text = connection::without_users(error).to_string();

@@ -32,6 +32,7 @@ pub(super) use catalog::{SchemaCommand, TablesCommand};
 pub(super) use execute::ExecuteCommand;
 pub(super) use import::{ImportCommand, followed_tables};
 pub(super) use level::LevelOption;
+pub(super) use parameters::parameter_count;
 pub(super) use query::QueryCommand;
 pub(super) use script::{ScriptCommand, Sqlite3Command};
 pub(super) use source::is_stdin_ready;

@@ -148,6 +148,11 @@ impl<'a> Placeholders<'a> {
     }
 }
 
+/// How many positional values the SQL expects.
+pub(in crate::client) fn parameter_count(sql: &str) -> usize {
+    Placeholders::by(sql).positions
+}
+
 /// The name in NAME=VALUE.
 fn name(given: &str) -> &str {
     bare(given.split_once('=').map_or(given, |(name, _)| name))
