@@ -108,14 +108,17 @@ impl RouteCall<'_, '_> {
         Ok(BufferedBody { bytes, held })
     }
 
+    pub(super) fn has_text_body(&self) -> bool {
+        self.request.header("Content-Type").is_some_and(|kind| kind.starts_with("text/plain"))
+    }
+
     /// Parses the statements in a body.
     pub(super) fn parse(
         &self,
         body: BufferedBody,
         form: body::BodyFormat,
     ) -> Result<Submission, Reply> {
-        let is_text = form == body::BodyFormat::JsonOrText
-            && self.request.header("Content-Type").is_some_and(|it| it.starts_with("text/plain"));
+        let is_text = form == body::BodyFormat::JsonOrText && self.has_text_body();
         let form = if is_text { form } else { body::BodyFormat::Json };
         let body = body.reserve_for_parsing(form, &self.memory_timeout(), false)?;
         let limits = &self.api.settings.limits;

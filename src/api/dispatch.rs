@@ -7,7 +7,7 @@ use super::guards::memory::{FILE_BYTES, refusal};
 use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
-use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
+use super::{Api, RQLITE_VERSION, VERSION, hrana, mangled, remote};
 use crate::auth::{Credentials, Denial, Needed, Permission, Verdict};
 use crate::db::query_log;
 use crate::http::{Handler, Method, Reply, Request};
@@ -104,7 +104,7 @@ impl Api {
             }
             RouteMatch::WrongMethod(other) => {
                 let refusal = self.authorize(request, other.permission).err();
-                (refusal.unwrap_or_else(|| reply::empty(405)), other.content_type)
+                (refusal.unwrap_or_else(|| wrong_method(request, other)), other.content_type)
             }
             RouteMatch::Unknown => (reply::empty(404), None),
         };
@@ -283,4 +283,14 @@ fn enforce_with(verdict: &Verdict, denial: &Denial) -> Result<(), Reply> {
     };
     stats::add(stat, 1);
     outcome
+}
+
+/// The body is empty, as in rqlite. But after `curl -T`, which sends PUT, no output means success.
+fn wrong_method(request: &Request<'_>, route: &Route) -> Reply {
+    let is_upload = request.method == Method::Put && route.method == Method::Post;
+    if is_upload && mangled::is_from_curl(request) {
+        reply::text(405, mangled::USE_POST)
+    } else {
+        reply::empty(405)
+    }
 }

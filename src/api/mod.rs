@@ -10,6 +10,7 @@
 //! | `dispatch`, `routes` | checks and headers common to all routes; the routing table |
 //! | `call` | what a route is given: its memory, its body, its errors |
 //! | `params`, `body` | request parsing |
+//! | `mangled` | warnings about SQL text that curl has changed on its way |
 //! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
 //! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql` |
 //! | `hrana/` | libSQL's protocol, with sessions: `/v2/pipeline` and the routes beside it |
@@ -40,6 +41,7 @@ pub mod forward;
 pub(crate) mod fuzz;
 mod guards;
 mod hrana;
+mod mangled;
 mod monitoring;
 mod offline;
 mod params;

@@ -88,7 +88,9 @@ fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup>
     let reserve = crate::os::margin(&folder, FREE_BYTES_MIN);
     let mut upload = Upload::new(packed, Room { folder, reserve })?;
     if upload.kind() != Kind::Database {
-        let why = "it is no SQLite database".to_owned();
+        let detail =
+            if upload.kind() == Kind::Empty { ", but empty: nothing was loaded" } else { "" };
+        let why = format!("it is no SQLite database{detail}");
         return Err(UnusableBackup { why, cause: UnusableCause::Content });
     }
     // It may become the user's file, so the umask decides its mode.

@@ -15,6 +15,9 @@ pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
 /// The response header for a side effect that the sender may not have meant.
 pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
 
+/// The warning for a load of an empty file. Clients match this text, so it must not change.
+pub(crate) const NOTHING_LOADED: &str = "nothing was loaded: the file has no data or statements";
+
 /// The start of the warning about foreign keys. Clients match this text, so it must not change.
 pub(crate) const KEYS_TURNED_OFF: &str =
     "PRAGMA foreign_keys=OFF in a request turns foreign keys off";

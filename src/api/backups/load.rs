@@ -17,6 +17,7 @@ use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
+use crate::api::mangled::{self, SEND_FILE, TextWatch};
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::recorded_sender;
@@ -34,7 +35,7 @@ use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::restore::FOREIGN_KEYS_ARE_OFF;
 use crate::stats::{self, Stat};
 use crate::text::Utf8;
-use crate::util::error_code::WARNING_HEADER;
+use crate::util::error_code::{NOTHING_LOADED, WARNING_HEADER};
 use crate::util::streams;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
@@ -60,12 +61,36 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !may_be_file(&start) && is_refused(&start) {
         return Ok(call.disallowed(ResultOptions::new(SqlEndpoint::Execute, call.params)));
     }
+    let mut watch =
+        (!may_be_file(&start)).then(|| TextWatch::new(mangled::is_from_curl(call.request)));
     let answer = if start.is_empty() {
         Answer { index: 0, outcomes: Vec::new() }
     } else {
-        take(call, &start, Accept::FileOrText)?
+        take(call, &start, Accept::FileOrText, watch.as_mut())?
     };
-    Ok(loaded(call, &answer, started))
+    let mut reply = loaded(call, &answer, started);
+    let is_blank = watch.as_ref().is_some_and(|watch| !watch.has_statement());
+    // The status and the body are those of rqlite, which accepts an empty file.
+    if was_empty(&answer) || is_blank && !has_failed(&answer) {
+        log::warn!("/db/load: {NOTHING_LOADED}");
+        reply = reply.with(WARNING_HEADER, NOTHING_LOADED);
+    }
+    let Some(watch) = watch else { return Ok(reply) };
+    if has_failed(&answer)
+        && mangled::may_be_mangled(call.request, &start)
+        && mangled::is_no_sql(&start)
+    {
+        return Ok(mangled::with_visible_warning(reply, SEND_FILE));
+    }
+    if let Some(warning) = watch.warning() {
+        log::warn!("/db/load: {warning}");
+    }
+    Ok(watch.annotate(reply))
+}
+
+/// An upload that is empty, also after decompression, gets no log entry.
+fn was_empty(answer: &Answer) -> bool {
+    answer.index == 0
 }
 
 /// Counts a finished load and builds its response.
@@ -77,9 +102,11 @@ pub(in crate::api) fn loaded(call: &RouteCall<'_, '_>, answer: &Answer, started:
     };
     let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
     let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
-    let has_failed =
-        answer.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_)));
-    if has_failed { form.failed(reply) } else { with_warning(call, reply) }
+    if has_failed(answer) { form.failed(reply) } else { with_warning(call, reply) }
+}
+
+fn has_failed(answer: &Answer) -> bool {
+    answer.outcomes.iter().any(|outcome| matches!(outcome.result, StatementResult::Failed(_)))
 }
 
 /// A file does not say whether its last cluster enforced foreign keys, and this one may not.
@@ -108,24 +135,55 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
-    match take(call, &start, Accept::File) {
+    let answer = match take(call, &start, Accept::File, None) {
         Err(LoadError::Propose(ProposeError::NotLeader)) => {
             return Ok(reply::text(503, "not leader"));
         }
         taken => taken?,
     };
+    if was_empty(&answer) {
+        return Ok(reply::text(400, NOTHING_LOADED));
+    }
     stats::add(Stat::NumBoots, 1);
     Ok(with_warning(call, reply::empty(200)))
 }
 
-/// Passes the upload to the node. A file shorter than its header claims is reported as truncated,
-/// even if the claimed size exceeds the free disk space.
-fn take(call: &mut RouteCall<'_, '_>, start: &[u8], accept: Accept) -> Result<Answer, LoadError> {
+/// Passes the upload to the node, and shows it to `watch` on the way.
+fn take(
+    call: &mut RouteCall<'_, '_>,
+    start: &[u8],
+    accept: Accept,
+    watch: Option<&mut TextWatch>,
+) -> Result<Answer, LoadError> {
+    transfer(call, start, accept, watch).map_err(|error| match error {
+        // Otherwise the user would conclude that the backup itself is damaged.
+        LoadError::BadFile(problem) if mangled::may_be_mangled(call.request, start) => {
+            LoadError::BadFile(format!("{problem}. {SEND_FILE}"))
+        }
+        error => error,
+    })
+}
+
+/// A file shorter than its header claims is reported as truncated, even if the claimed size exceeds
+/// the free disk space.
+fn transfer(
+    call: &mut RouteCall<'_, '_>,
+    start: &[u8],
+    accept: Accept,
+    mut watch: Option<&mut TextWatch>,
+) -> Result<Answer, LoadError> {
     let (announced, origin) = (call.request.body.length(), origin(call));
     let user = call.api.verified_user(call.request, Needed::All(&[Permission::Load]));
     let (sender, wait_max) = (recorded_sender(call, user), call.api.settings.apply_timeout);
     let mut rest = (&mut call.request.body).take(u64::MAX);
-    let mut upload = start.chain(&mut rest);
+    let mut whole = start.chain(&mut rest);
+    let mut upload = streams::FnReader(|buffer: &mut [u8]| {
+        let count = whole.read(buffer)?;
+        if let Some(watch) = &mut watch {
+            watch.feed(&buffer[..count]);
+        }
+        Ok(count)
+    });
     let answer = match accept {
         Accept::File => call.node.load_from(&mut upload, accept, wait_max, origin),
         Accept::FileOrText => {

@@ -192,6 +192,10 @@ export async function upload(path, file, tell, options) {
   if (status === 0) throw lost(options);
   const headers = { "X-QUORLITE-OUTCOME": request.getResponseHeader("X-QUORLITE-OUTCOME") ?? "" };
   await judge(new Response(responseText, { status, headers }), options);
+  // The API answers an empty file with 200, as rqlite does.
+  if (request.getResponseHeader("X-QUORLITE-WARNING")?.includes("nothing was loaded")) {
+    throw new Failure("Nothing was loaded: the file has no data or statements");
+  }
   return JSON.parse(responseText || "{}");
 }
 

@@ -1,0 +1,145 @@
+//! Notices SQL text that did not arrive as it is in the sender's file, and says how to send it.
+//!
+//! `curl -d @FILE` removes all line breaks. What remains is often valid SQL: a `--` comment then
+//! hides the rest of the file, and a value of several lines becomes one line. The server cannot
+//! tell that from text that was written on one line, so it runs the text as it is, and only warns.
+//!
+//! Each warning is a header. Because curl shows no headers by default, the JSON also gets the key
+//! `warning` if statements did not run. Otherwise the call may be right, and its output stays.
+
+use crate::db::class::StatementClass;
+use crate::db::splitter::Splitter;
+use crate::http::{Content, Reply, Request};
+use crate::util::error_code::WARNING_HEADER;
+
+pub(super) const SEND_FILE: &str = "With curl, send a file with --data-binary @FILE";
+
+pub(super) const USE_POST: &str =
+    "this route does not accept PUT, so nothing was done. With curl -T, add -X POST";
+
+const HIDDEN_STATEMENTS: &str = "statements after a -- comment did not run, because the SQL text \
+    has no line breaks. curl -d removes them: send a file with --data-binary @FILE";
+
+const JOINED_LINES: &str = "the SQL text has no line breaks. If it came from curl -d @FILE, values \
+    have lost their line breaks too: send a file with --data-binary @FILE";
+
+pub(super) fn is_from_curl(request: &Request<'_>) -> bool {
+    request.header("User-Agent").is_some_and(|agent| agent.starts_with("curl/"))
+}
+
+/// Whether a body that begins with `start` looks like the result of `-d`, `-F` or a forgotten `@`.
+pub(super) fn may_be_mangled(request: &Request<'_>, start: &[u8]) -> bool {
+    let is_form = request.header("Content-Type").is_some_and(|kind| kind.starts_with("multipart/"));
+    is_from_curl(request)
+        && (is_form || !start.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n')))
+}
+
+/// Whether a body that begins with `start` has something else in place of its first statement.
+pub(super) fn is_no_sql(start: &[u8]) -> bool {
+    StatementClass::of(&String::from_utf8_lossy(start)) == StatementClass::Unknown
+}
+
+/// What the removal of line breaks may have done to SQL text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LineDamage {
+    None,
+    /// A semicolon is directly followed by more text.
+    JoinedLines,
+    /// A `--` comment contains the end of a statement.
+    HiddenStatements,
+}
+
+/// Examines SQL text as it streams by. It stops early, usually at the end of the first line.
+pub(super) struct TextWatch {
+    splitter: Splitter,
+    follows_semicolon: bool,
+    has_statement: bool,
+    /// `None` after a line break, and for a sender that does not remove them.
+    damage: Option<LineDamage>,
+}
+
+impl TextWatch {
+    pub(super) fn new(is_from_curl: bool) -> Self {
+        let damage = is_from_curl.then_some(LineDamage::None);
+        Self { splitter: Splitter::new(), follows_semicolon: false, has_statement: false, damage }
+    }
+
+    pub(super) fn feed(&mut self, bytes: &[u8]) {
+        // Without these bytes, a byte order mark is blank and UTF-16 reads like ASCII.
+        for &byte in bytes.iter().filter(|byte| byte.is_ascii() && **byte != 0) {
+            if self.has_statement && self.damage.is_none() {
+                return;
+            }
+            let found = if byte == b';' && self.splitter.is_in_line_comment() {
+                LineDamage::HiddenStatements
+            } else if self.follows_semicolon && !byte.is_ascii_whitespace() {
+                LineDamage::JoinedLines
+            } else {
+                LineDamage::None
+            };
+            let is_line_break = matches!(byte, b'\r' | b'\n');
+            self.damage = self.damage.filter(|_| !is_line_break).map(|damage| damage.max(found));
+            self.follows_semicolon = self.splitter.ends_at(byte);
+            self.has_statement |= self.splitter.is_in_statement();
+        }
+    }
+
+    pub(super) fn has_statement(&self) -> bool {
+        self.has_statement
+    }
+
+    pub(super) fn warning(&self) -> Option<&'static str> {
+        match self.damage? {
+            LineDamage::None => None,
+            LineDamage::JoinedLines => Some(JOINED_LINES),
+            LineDamage::HiddenStatements => Some(HIDDEN_STATEMENTS),
+        }
+    }
+
+    /// Adds the [`Self::warning`] to the response for the text.
+    pub(super) fn annotate(&self, reply: Reply) -> Reply {
+        match self.warning() {
+            None => reply,
+            Some(HIDDEN_STATEMENTS) => with_visible_warning(reply, HIDDEN_STATEMENTS),
+            Some(warning) => reply.with(WARNING_HEADER, warning),
+        }
+    }
+}
+
+/// Adds a warning as a header, and as the last key of a JSON object that is in memory.
+pub(super) fn with_visible_warning(mut reply: Reply, warning: &'static str) -> Reply {
+    if let Content::Bytes(json) = &mut reply.content
+        && json.starts_with(b"{")
+        && let Some(keys) = json.trim_ascii_end().strip_suffix(b"}")
+    {
+        let end = keys.trim_ascii_end().len();
+        let key = format!(",\"warning\":{}", serde_json::Value::from(warning));
+        json.splice(end..end, key.into_bytes());
+    }
+    reply.with(WARNING_HEADER, warning)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_judged_alike_in_pieces_of_any_size() {
+        for (text, has_statement, warning) in [
+            ("", false, None),
+            ("\u{feff} /* a; */;\n-- b;\n", false, None),
+            ("-- a\nSELECT 1;SELECT 2; -- b;", true, None),
+            ("SELECT '--;a'; SELECT 2; -- b", true, None),
+            ("SELECT 1;SELECT 2;", true, Some(JOINED_LINES)),
+            ("SELECT 1;-- aSELECT 2;", true, Some(HIDDEN_STATEMENTS)),
+            ("-- aSELECT 1;", false, Some(HIDDEN_STATEMENTS)),
+        ] {
+            for (size, is_from_curl) in [(1, true), (100, true), (100, false)] {
+                let mut watch = TextWatch::new(is_from_curl);
+                text.as_bytes().chunks(size).for_each(|piece| watch.feed(piece));
+                let expected = (has_statement, warning.filter(|_| is_from_curl));
+                assert_eq!((watch.has_statement(), watch.warning()), expected, "{text}");
+            }
+        }
+    }
+}
