@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
-use super::private_folder;
 use super::terminal::Terminal;
+use super::{private_folder, statement_limit};
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, IntegrityReport, LoadError};
 use crate::db::mirror::beside;
@@ -117,6 +117,28 @@ pub(super) fn examine_few_rows(
     }
     let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::FewRows, terminal }.run().ok()
+}
+
+/// Runs the SQL text at `path` in `copy`, a scratch copy of a database. Returns the error of the
+/// statement that fails, if one does.
+pub(super) fn first_sql_error(
+    (name, path): (&str, &Path),
+    copy: &Path,
+    foreign_keys: bool,
+    terminal: Terminal,
+) -> Result<Option<String>, Failure> {
+    let [_, companions @ ..] = rehearse::files(copy);
+    let _companions = companions.map(|path| TempPath::new(&path));
+    let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    let file = File::open(path).map_err(|error| Failure::unreadable(name, &error))?;
+    let upload =
+        Upload::new(file, disk_space.clone()).map_err(|error| load_failure(name, error))?;
+    let check = FileCheck { name, path, disk_space, depth: CheckDepth::Whole, terminal };
+    match check.run_sql(upload, copy, foreign_keys) {
+        Ok(()) => Ok(None),
+        Err(FileCheckError::Text(message)) => Ok(Some(message)),
+        Err(error) => Err(explain(name, error, &check.disk_space.folder)),
+    }
 }
 
 /// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
@@ -268,20 +290,33 @@ impl FileCheck<'_> {
     }
 
     /// Runs SQL text. The first of the returned files is the database that it has made.
-    fn script(&self, mut upload: Upload<'_>) -> Result<Vec<TempPath>, FileCheckError> {
+    fn script(&self, upload: Upload<'_>) -> Result<Vec<TempPath>, FileCheckError> {
         let (_, temp_path) = make_scratch(&self.disk_space.folder)?;
         let path = temp_path.path().to_owned();
         let mut scratch = vec![temp_path];
         scratch.extend(rehearse::files(&path).iter().skip(1).map(|path| TempPath::new(path)));
+        self.run_sql(upload, &path, false).map(|()| scratch)
+    }
+
+    /// Runs SQL text in the scratch database at `path`.
+    fn run_sql(
+        &self,
+        mut upload: Upload<'_>,
+        path: &Path,
+        foreign_keys: bool,
+    ) -> Result<(), FileCheckError> {
         // The upload's read error is more specific than the SQL runner's.
         let mut unread = None;
         let read =
             |to: &mut [u8]| upload.read(to).map_err(|it| streams::save_error(it, &mut unread));
         let mut text = streams::from_fn(read);
+        let limit = statement_limit::check_dumped_length;
+        let run =
+            |text: &mut dyn io::Read| rehearse::rehearse_limited(text, path, foreign_keys, limit);
         let rehearsed = if self.depth == CheckDepth::FewRows {
-            rehearse::rehearse(&mut rehearse::with_few_rows(&mut text), &path)
+            run(&mut rehearse::with_few_rows(&mut text, limit))
         } else {
-            rehearse::rehearse(&mut text, &path)
+            run(&mut text)
         };
         drop(text);
         if let Some(error) = unread {
@@ -300,7 +335,7 @@ impl FileCheck<'_> {
         // SQL may write much after the last read.
         let free = os::free_bytes(&self.disk_space.folder).map_err(LoadError::Read)?;
         let needed = self.disk_space.reserve;
-        if free < needed { Err(LoadError::NoSpace { free, needed }.into()) } else { Ok(scratch) }
+        if free < needed { Err(LoadError::NoSpace { free, needed }.into()) } else { Ok(()) }
     }
 
     /// Rejects a database that is cut short.

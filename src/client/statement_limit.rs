@@ -5,7 +5,9 @@
 use std::io;
 use std::sync::LazyLock;
 
-use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter, invalid};
+use crate::db::splitter::{
+    DUMPED_BYTES_MAX, STATEMENT_BYTES_MAX, Splitter, UNCLOSED_BYTES_MAX, UNCLOSED_QUOTE, invalid,
+};
 use crate::os::MachineMemory;
 
 /// A statement of this length fits wherever the client starts.
@@ -18,33 +20,46 @@ const RESERVED_BYTES: u64 = 32 << 20;
 const RESIDENT_COPIES: u64 = 2;
 const RESERVED_COPIES: u64 = 3;
 
-static BYTES_MAX: LazyLock<usize> = LazyLock::new(|| {
+static FITTING_BYTES_MAX: LazyLock<usize> = LazyLock::new(|| {
     let MachineMemory { bytes, address_bytes, program_bytes } = MachineMemory::read();
     let addresses =
         address_bytes.unwrap_or(u64::MAX).saturating_sub(program_bytes + RESERVED_BYTES);
     let fits = (bytes / RESIDENT_COPIES).min(addresses / RESERVED_COPIES);
-    usize::try_from(fits).unwrap_or(usize::MAX).clamp(SHORT_BYTES_MAX, STATEMENT_BYTES_MAX)
+    usize::try_from(fits).unwrap_or(usize::MAX).max(SHORT_BYTES_MAX)
 });
 
 /// Fails if a statement may not grow to this length.
 pub(super) fn check_length(bytes: usize) -> io::Result<()> {
-    if bytes <= SHORT_BYTES_MAX || bytes <= *BYTES_MAX {
+    check_within(bytes, STATEMENT_BYTES_MAX)
+}
+
+/// Like [`check_length`], for a dump that is loaded. Its statements may be longer.
+pub(super) fn check_dumped_length(bytes: usize) -> io::Result<()> {
+    check_within(bytes, DUMPED_BYTES_MAX)
+}
+
+fn check_within(bytes: usize, ceiling: usize) -> io::Result<()> {
+    if bytes <= SHORT_BYTES_MAX {
         return Ok(());
     }
-    let why = if *BYTES_MAX < STATEMENT_BYTES_MAX { " with this little memory" } else { "" };
+    let bytes_max = ceiling.min(*FITTING_BYTES_MAX);
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let why = if bytes_max < ceiling { " with this little memory" } else { "" };
     Err(invalid(&format!(
         "a statement is too long: the limit is {} MiB{why}; look for an unclosed quote or a \
          missing semicolon",
-        *BYTES_MAX >> 20
+        bytes_max >> 20
     )))
 }
 
 /// Frees the spare room of a long statement, and refuses it if it ends inside quotes. SQLite's
 /// error would repeat all of that text.
 pub(super) fn finish(mut text: String) -> io::Result<String> {
-    if text.len() > SHORT_BYTES_MAX {
+    if text.len() > UNCLOSED_BYTES_MAX {
         if Splitter::ends_in_quotes(&text) {
-            return Err(invalid("the input ends inside a statement: look for an unclosed quote"));
+            return Err(invalid(UNCLOSED_QUOTE));
         }
         text.shrink_to_fit();
     }

@@ -41,7 +41,7 @@ impl BootCommand {
         }
         let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
-        let SentUpload { response, bytes } = upload::send(session, "boot", &source)?;
+        let SentUpload { response, bytes, .. } = upload::send(session, "boot", &source)?;
         let said = response.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::not_of_this_api());

@@ -25,6 +25,8 @@ pub(super) struct DryRunReport<'a> {
     /// The file's modification time. `None` for a stream.
     pub(super) modified: Option<String>,
     pub(super) is_encrypted: bool,
+    /// Whether the file is SQL text that runs in the live database instead of replacing it.
+    pub(super) is_added: bool,
     pub(super) live: Option<&'a LiveSummary>,
 }
 
@@ -97,7 +99,7 @@ impl DryRunReport<'_> {
     fn write_differences(&self, output: &mut dyn Write) -> io::Result<()> {
         let differences = self.differences();
         writeln!(output)?;
-        if self.verified.kind == Kind::Script {
+        if self.is_added {
             let text =
                 "SQL text is added to the live database: it fails if it creates an existing table";
             writeln!(output, "{text}")?;
@@ -194,7 +196,7 @@ impl DryRunReport<'_> {
 
     /// Returns the first table of an SQL file if all its tables exist in the live database.
     fn conflicting_table(&self) -> Option<&str> {
-        if self.verified.kind != Kind::Script {
+        if !self.is_added {
             return None;
         }
         let live = self.live?;

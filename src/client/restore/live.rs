@@ -39,6 +39,13 @@ pub(super) fn fetch_summary(client: &mut Client) -> Result<LiveSummary, Failure>
     Ok(LiveSummary { node, raft_index, user_version, application_id, elements })
 }
 
+/// Whether the cluster enforces foreign keys.
+pub(super) fn has_foreign_keys(client: &mut Client) -> Result<bool, Failure> {
+    let response = query(client, &["PRAGMA foreign_keys"])?;
+    let parsed = Results::parse(&response)?;
+    Ok(number(rows_of(parsed.results.first())?) == Some(1))
+}
+
 /// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
 fn index(client: &mut Client) -> Option<u64> {
     let call = ClientCall { method: "HEAD", ..ClientCall::get("db/backup") };

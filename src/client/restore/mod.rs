@@ -7,6 +7,7 @@
 //! | upload   | sends it                                  |
 //! | delta    | sends only the pages that differ          |
 //! | describe | the report of `--dry-run`                 |
+//! | dump     | `--replace`, and the dry run of a dump    |
 //! | live     | a summary of the live database            |
 //! | table    | `restore --table`                         |
 //! | `same_rows` | asks the node whether keys were reused |
@@ -16,6 +17,7 @@
 mod boot;
 mod delta;
 mod describe;
+pub(super) mod dump;
 mod live;
 mod same_rows;
 mod table;
@@ -29,6 +31,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use self::describe::DryRunReport;
+use self::dump::{blame_file, hint};
 use self::upload::SentUpload;
 use super::ancestry;
 use super::connection::SideEffect;
@@ -43,7 +46,6 @@ use super::stored_settings::SettingsPlan;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
 use crate::restore::{FetchedBackup, Point};
-use crate::util::sql_cause::SqlCause;
 use crate::util::target_url::url_in;
 
 pub(super) use boot::BootCommand;
@@ -53,8 +55,8 @@ pub(super) use undo::UndoCommand;
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
 A SQLite file replaces the database of the whole cluster; SQL text is run in it, which adds to what
-is there. All of it is done or nothing. Either may be packed with gzip, and
-encrypted (--identity).
+is there, unless --replace is given. All of it is done or nothing. Either may be packed with gzip,
+and encrypted (--identity).
 
 The file is checked before anything is sent: every page and index, or every statement, and against
 the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
@@ -95,6 +97,9 @@ pub(super) struct RestoreCommand {
     /// If an index is broken, build the indexes anew from the tables, in a temporary copy
     #[arg(long, conflicts_with = "no_verify")]
     reindex: bool,
+    /// Replace the whole database with a dump, instead of adding to it; `undo` reverts that
+    #[arg(long, conflicts_with_all = ["output", "tables"])]
+    replace: bool,
     /// Send only the pages that the live database lacks
     #[arg(long, conflicts_with_all = ["dry_run", "tables"])]
     delta: bool,
@@ -255,10 +260,19 @@ impl RestoreCommand {
         if self.dry_run {
             return self.describe(file, &source.spooled()?, session);
         }
-        if self.reindex {
+        if self.reindex || self.replace {
             source = source.spooled()?;
         }
-        let mut verified = self.common.verify(&source, self.on_broken_index(), session)?;
+        let mut verified = if self.replace {
+            Some(self.verify_whole(&source, session)?)
+        } else {
+            self.common.verify(&source, self.on_broken_index(), session)?
+        };
+        if let Some(text) =
+            verified.as_mut().filter(|file| self.replace && file.kind == Kind::Script)
+        {
+            source = dump::as_database(&source, text)?;
+        }
         let lacks_rows = verified.as_ref().is_some_and(|verified| verified.lacks_rows);
         let reindexed = verified.as_mut().filter(|verified| verified.index_damage.is_some());
         if let Some(copy) = reindexed.and_then(|verified| verified.scratch.pop()) {
@@ -271,12 +285,34 @@ impl RestoreCommand {
         } else {
             upload::send(session, "db/load", &source)?
         };
-        let bytes = sent.bytes;
+        let (bytes, is_empty) = (sent.bytes, sent.is_empty);
         let written = written(sent, &source, kind).map_err(|failure| {
-            if lacks_rows { blame_file(failure, &source, session) } else { failure }
+            let mut failure =
+                if lacks_rows { blame_file(failure, &source, session) } else { failure };
+            if failure.status == Status::Refused && dump::is_name_clash(&failure.text) {
+                failure.text += &format!("\n{}", dump::replace_advice(file, session));
+            }
+            failure
         })?;
+        if is_empty {
+            upload::warn_of_empty(&source);
+            if !self.common.json {
+                return Ok(());
+            }
+        }
         let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
+    }
+
+    /// Checks every page or runs every statement, also with `--no-verify`.
+    fn verify_whole(
+        &self,
+        source: &CheckedInput,
+        session: &Session,
+    ) -> Result<VerifiedFile, Failure> {
+        let path = source.path().expect("a stream is spooled");
+        local::check_reindexed(&source.name, path, self.on_broken_index(), session.terminal)
+            .map_err(|failure| hint(failure, source))
     }
 
     fn describe(
@@ -287,10 +323,13 @@ impl RestoreCommand {
     ) -> Result<(), Failure> {
         let modified =
             if file.is_file() && !source.is_stdin { describe::modified(file) } else { None };
-        let (name, path) = (&source.name, source.path().expect("a stream is spooled"));
-        let verified = local::check_reindexed(name, path, self.on_broken_index(), session.terminal)
-            .map_err(|failure| hint(failure, source))?;
+        let (name, verified) = (&source.name, self.verify_whole(source, session)?);
         let elements = verified.elements()?;
+        let is_text = verified.kind == Kind::Script;
+        if is_text && self.replace {
+            dump::check_has_schema(name, &elements)?;
+        }
+        let is_added = is_text && !self.replace;
         let live = (!self.offline).then(|| live::fetch_summary(&mut session.client)).transpose();
         let description = DryRunReport {
             name,
@@ -299,6 +338,7 @@ impl RestoreCommand {
             sidecar: source.sidecar.as_ref(),
             modified,
             is_encrypted: source.was_encrypted,
+            is_added,
             live: live.as_ref().ok().and_then(Option::as_ref),
         };
         if self.common.json {
@@ -307,7 +347,14 @@ impl RestoreCommand {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        live.map(drop)
+        // The copy of the live database may need the disk space of the scratch files.
+        drop(verified);
+        match live? {
+            Some(live) if is_added => {
+                dump::check_against_live((file, source), &elements, &live, session)
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -431,28 +478,4 @@ fn written(sent: SentUpload, source: &CheckedInput, kind: Option<Kind>) -> Resul
         }
     }
     Ok(written)
-}
-
-/// Runs all of a dump that the server has refused. If it fails by itself too, the file is bad.
-fn blame_file(failure: Failure, source: &CheckedInput, session: &Session) -> Failure {
-    let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
-    match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
-        Err(own) if own.status == Status::BadFile => hint(own, source),
-        _ => failure,
-    }
-}
-
-/// Suggests `script` for SQL that fails on an empty database.
-fn hint(mut failure: Failure, source: &CheckedInput) -> Failure {
-    let why = failure.text.strip_prefix(&format!("{}: ", source.name)).unwrap_or_default();
-    let is_of_statement = failure.status == Status::BadFile && why.contains(" (statement ");
-    let fails_anywhere = matches!(
-        SqlCause::of(None, why),
-        Some(SqlCause::Syntax | SqlCause::Incomplete | SqlCause::NoExtension)
-    );
-    if is_of_statement && !fails_anywhere {
-        failure.text += ", when it is run into an empty database; SQL that changes existing \
-                         tables is for \"quorlite script\"";
-    }
-    failure
 }

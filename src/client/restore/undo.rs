@@ -18,7 +18,8 @@ const DETAILS: &str = "\
 When a SQLite file replaces the database, each node keeps the previous one. undo loads it again, so
 it also takes back every write since, and says how many. A second undo takes back the first.
 
-Statements, SQL text and restore --table are ordinary writes: quorlite revert last takes one back.
+restore --replace loads a dump as such a file. Other SQL text, statements and restore --table are
+ordinary writes: quorlite revert last takes one back.
 
 On a terminal undo asks before it goes on.
 

@@ -15,7 +15,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, print_error};
-use crate::util::error_code::{ErrorCode, WARNING_HEADER};
+use crate::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
 use crate::util::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
@@ -27,6 +27,8 @@ pub(in crate::client) struct SentUpload {
     pub(in crate::client) response: ServerResponse,
     /// Bytes sent.
     pub(super) bytes: u64,
+    /// Whether there was nothing to load. Only the server sees that in a compressed stream.
+    pub(in crate::client) is_empty: bool,
 }
 
 /// Uploads `source` to `route` and fails on an error status.
@@ -75,12 +77,20 @@ pub(in crate::client) fn transfer(
         return Err(source.unreadable(&error));
     }
     let response = sent.map_err(|failure| explain(failure, source))?;
-    if !source.brings_foreign_keys
-        && let Some(warning) = response.header(WARNING_HEADER)
-    {
-        print_error(client.settings().aim_sentence(warning));
+    let mut is_empty = bytes == 0;
+    for warning in response.all_of(WARNING_HEADER) {
+        if warning == NOTHING_LOADED {
+            is_empty = true;
+        } else if !source.brings_foreign_keys {
+            print_error(client.settings().aim_sentence(warning));
+        }
     }
-    Ok(SentUpload { response, bytes })
+    Ok(SentUpload { response, bytes, is_empty })
+}
+
+/// Reports an empty upload that is no failure, such as the SQL of a `diff` without differences.
+pub(in crate::client) fn warn_of_empty(source: &CheckedInput) {
+    print_error(format_args!("{}: {NOTHING_LOADED}", source.name));
 }
 
 /// Adds to a failure what it means for the database.

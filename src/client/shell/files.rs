@@ -11,9 +11,11 @@ use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::{self, CheckedInput, FilesBeside, RawInput, SQLITE_MAGIC};
 use crate::client::interpreter;
-use crate::client::restore::upload::transfer;
+use crate::client::restore::dump::{is_name_clash, replace_advice};
+use crate::client::restore::upload::{transfer, warn_of_empty};
 use crate::client::results::{self, ResponseBody};
 use crate::client::session::Session;
+use crate::client::terminal::print_error;
 use crate::db::upload;
 use crate::os::fs::File;
 
@@ -100,18 +102,25 @@ fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
 fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     let source = source(path, shell.session)?;
     let start = source.start(SQLITE_MAGIC.len() as u64).map_err(|it| source.unreadable(&it))?;
-    let is_text = !upload::may_be_file(&start);
+    let is_text = !start.is_empty() && !upload::may_be_file(&start);
     let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
     let sent = transfer(shell.session, "db/load", &source, &tail)?;
     let response = sent.response.successful_with(|line, text| match text {
         "" => format!("server responded with: {line}"),
         text => format!("server responded with: {line}: {text}"),
     })?;
+    if sent.is_empty {
+        warn_of_empty(&source);
+    }
     let received = ResponseBody::of_success(response, SideEffect::Some)?;
     let results = received.results().map_err(ShellError::Sql)?;
     for outcome in &results.results {
         match outcome {
             results::StatementReply::Failed(text) => {
+                // The error goes to standard output, as in rqlite's shell, so the advice is apart.
+                if is_name_clash(&text.message) {
+                    print_error(replace_advice(path, shell.session));
+                }
                 return Err(ShellError::Sql(Failure::refused(text)));
             }
             results::StatementReply::WriteCounts(done) => {

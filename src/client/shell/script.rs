@@ -112,6 +112,8 @@ pub(super) struct LineJoiner<'r> {
     ahead: VecDeque<String>,
     /// The number of lines returned.
     count: usize,
+    /// The line where the current statement begins.
+    first_line: usize,
 }
 
 impl<'r> LineJoiner<'r> {
@@ -119,7 +121,7 @@ impl<'r> LineJoiner<'r> {
     pub(super) fn of(source: impl Read + 'r) -> LineJoiner<'r> {
         let source: Box<dyn Read + 'r> = Box::new(source);
         let source = BufReader::with_capacity(BUFFER_BYTES, SqlText::new(source));
-        LineJoiner { source, is_coming: None, ahead: VecDeque::new(), count: 0 }
+        LineJoiner { source, is_coming: None, ahead: VecDeque::new(), count: 0, first_line: 1 }
     }
 
     /// Reads from standard input, whose writer may be waiting for results.
@@ -134,6 +136,7 @@ impl<'r> LineJoiner<'r> {
     /// statement is too long.
     pub(super) fn next(&mut self) -> io::Result<Option<(usize, String)>> {
         let at = self.count + 1;
+        self.first_line = at;
         let Some(mut text) = self.line(0)? else { return Ok(None) };
         let mut splitter = Splitter::new();
         take(&mut splitter, &text);
@@ -154,13 +157,18 @@ impl<'r> LineJoiner<'r> {
             else {
                 break;
             };
-            statement_limit::check_length(text.len() + more.len())?;
+            statement_limit::check_length(text.len() + more.len())
+                .map_err(|error| self.located(&error))?;
             text.push('\n');
             text.push_str(&more);
             take(&mut splitter, &more);
         }
         text.truncate(text.trim_end_matches('\r').len());
-        Ok(Some((at, statement_limit::finish(text)?)))
+        Ok(Some((at, statement_limit::finish(text).map_err(|error| self.located(&error))?)))
+    }
+
+    fn located(&self, error: &io::Error) -> io::Error {
+        invalid(&format!("{error} (line {})", self.first_line))
     }
 
     /// Reads up to the next line that is not blank or a comment. Returns these lines if they
@@ -205,7 +213,8 @@ impl<'r> LineJoiner<'r> {
         while !line.ends_with(b"\n")
             && self.source.by_ref().take(BUFFER_BYTES as u64).read_until(b'\n', &mut line)? > 0
         {
-            statement_limit::check_length(held + line.len())?;
+            statement_limit::check_length(held + line.len())
+                .map_err(|error| self.located(&error))?;
         }
         if line.is_empty() {
             return Ok(None);

@@ -2,7 +2,7 @@
 //!
 //! `-` means standard input. Omitted SQL is also read from there, unless it is a terminal.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io::{self, IsTerminal as _, Read};
 use std::os::fd::AsFd as _;
 use std::rc::Rc;
@@ -59,11 +59,9 @@ pub(super) fn split(
     pragmas: PragmaRule,
     each: &mut dyn FnMut(InputStatement) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (mut total, unsplit, mut is_empty) = (0, Cell::new(0), true);
+    let (mut total, mut is_empty) = (0, true);
     let mut limited = streams::from_fn(|buffer: &mut [u8]| {
-        statement_limit::check_length(unsplit.get())?;
         let count = source.read(buffer)?;
-        unsplit.set(unsplit.get() + count);
         total += count as u64;
         if total > SQL_BYTES_MAX {
             return Err(invalid(&format!(
@@ -73,10 +71,9 @@ pub(super) fn split(
         }
         Ok(count)
     });
-    let mut statements = Statements::new(&mut limited);
+    let mut statements = Statements::new(&mut limited).with_limit(statement_limit::check_length);
     while let Some(text) = statements.next().transpose() {
         let text = text.and_then(statement_limit::finish).map_err(|error| bad_sql(&error))?;
-        unsplit.set(0);
         is_empty = false;
         each(match InputStatement::new(text, 1) {
             it if pragmas.skips(&it) => InputStatement::new(NO_OP.to_owned(), 1),

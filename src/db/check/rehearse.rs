@@ -12,7 +12,7 @@ use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
 use crate::db::sql::row;
-use crate::db::sql::splitter::{Splitter, Statements};
+use crate::db::sql::splitter::{LengthCheck, Splitter, Statements};
 use crate::db::write::apply::Applier;
 use crate::db::write::draft::unless_files_fail;
 use crate::os;
@@ -60,12 +60,28 @@ pub fn rehearse_within(
     bytes_max: Option<u64>,
     interrupter: Interrupter,
 ) -> Result<(), RehearsalError> {
-    run(open_with(path, WriterSettings::default(), interrupter)?, source, bytes_max)
+    run(
+        open_with(path, WriterSettings::default(), interrupter)?,
+        Statements::new(source),
+        bytes_max,
+    )
+}
+
+/// Runs a user's SQL text in the scratch database at `path`, which may be new or a copy of the live
+/// one. On error, discard all its [`files`].
+pub(crate) fn rehearse_limited(
+    source: &mut dyn Read,
+    path: &Path,
+    foreign_keys: bool,
+    limit: LengthCheck,
+) -> Result<(), RehearsalError> {
+    run(open_scratch(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
 }
 
 /// Leaves out most of the INSERTs that follow one for the same table.
-pub(crate) fn with_few_rows(source: &mut dyn Read) -> impl Read {
-    let (mut statements, mut kept) = (Statements::new(source), Cursor::new(String::new()));
+pub(crate) fn with_few_rows(source: &mut dyn Read, limit: LengthCheck) -> impl Read {
+    let mut statements = Statements::new(source).with_limit(limit);
+    let mut kept = Cursor::new(String::new());
     streams::from_fn(move |buffer| {
         if kept.position() == kept.get_ref().len() as u64 {
             kept = Cursor::new(statements.next()?.unwrap_or_default());
@@ -116,12 +132,12 @@ pub(crate) fn rehearse_prepared(
 ) -> Result<(), RehearsalError> {
     let mut applier = Applier::open(path, WriterSettings::default(), Interrupter::default())?;
     applier.as_trusted(prepare).map_err(|error| Fault::of(&error))?;
-    run(applier, source, None)
+    run(applier, Statements::new(source), None)
 }
 
 fn run(
     mut applier: Applier,
-    source: &mut dyn Read,
+    mut statements: Statements<'_>,
     bytes_max: Option<u64>,
 ) -> Result<(), RehearsalError> {
     let stamp = Stamp {
@@ -129,7 +145,6 @@ fn run(
         seed: os::random_u64(),
         database_blocks_max: bytes_max.map_or(0, |bytes| (bytes / BLOCK_BYTES).max(1)),
     };
-    let mut statements = Statements::new(source);
     statements.names_line = true;
     // Replacing the connection afterwards would bring the WAL back.
     match unless_files_fail(|| applier.apply_script_without_cleanup(stamp, statements))?.result {

@@ -15,7 +15,17 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The same for a script that is loaded. A dump writes the largest row with two digits a byte.
-pub(in crate::db) const DUMPED_BYTES_MAX: usize = 513 * 1024 * 1024;
+pub(crate) const DUMPED_BYTES_MAX: usize = 513 * 1024 * 1024;
+
+/// A longer statement that ends inside quotes is refused before SQLite sees it, because SQLite's
+/// error would repeat all of the quoted text.
+pub(crate) const UNCLOSED_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) const UNCLOSED_QUOTE: &str =
+    "the input ends inside a statement: look for an unclosed quote";
+
+/// Fails if a statement may not grow to this many bytes.
+pub(crate) type LengthCheck = fn(usize) -> io::Result<()>;
 
 /// Ignored sqlite3 shell settings, as found in `.recover` output and hand-written scripts.
 const SHELL_SETTINGS: &[&str] = &[
@@ -107,7 +117,21 @@ impl Splitter {
         while let Some(end) = splitter.find_end(rest) {
             rest = &rest[end + 1..];
         }
-        matches!(splitter.lexical, LexicalState::Quoted(_))
+        splitter.is_in_quotes()
+    }
+
+    pub(crate) fn is_in_quotes(&self) -> bool {
+        matches!(self.lexical, LexicalState::Quoted(_))
+    }
+
+    /// Whether SQLite ignores everything up to the next line feed.
+    pub(crate) fn is_in_line_comment(&self) -> bool {
+        self.lexical == LexicalState::LineComment
+    }
+
+    /// Whether more than whitespace and comments has followed the end of the last statement.
+    pub(crate) fn is_in_statement(&self) -> bool {
+        self.phase != ParserState::Blank || !self.word.is_empty()
     }
 
     /// Whether no statement has begun since the last one ended, and no comment is open.
@@ -276,6 +300,7 @@ pub struct Statements<'r> {
     pub(in crate::db) is_legacy: bool,
     /// Bytes charged to the memory budget for the last statement.
     charged: usize,
+    check_length: LengthCheck,
 }
 
 impl<'r> Statements<'r> {
@@ -293,7 +318,13 @@ impl<'r> Statements<'r> {
             names_line: false,
             is_legacy: false,
             charged: 0,
+            check_length: |_| Ok(()),
         }
+    }
+
+    /// Adds a limit for a program that has no memory budget, and would abort without memory.
+    pub(crate) fn with_limit(self, check_length: LengthCheck) -> Self {
+        Self { check_length, ..self }
     }
 
     /// The 1-based line of the last statement's first word, or of the last error.
@@ -317,19 +348,24 @@ impl<'r> Statements<'r> {
                 self.chunk.truncate(length);
                 self.at = 0;
                 if length == 0 {
+                    if text.len() > UNCLOSED_BYTES_MAX && self.splitter.is_in_quotes() {
+                        return Err(self.unfinished(&text, UNCLOSED_QUOTE));
+                    }
                     return self.statement(text);
                 }
             }
             let rest = &self.chunk[self.at..];
             let end = self.splitter.find_end(rest);
             let length = end.map_or(rest.len(), |position| position + 1);
-            memory::charge(length).map_err(|short| invalid(short.message()))?;
+            (self.check_length)(text.len() + length)
+                .map_err(|error| self.unfinished(&text, error))?;
+            memory::charge(length).map_err(|short| self.unfinished(&text, short.message()))?;
             self.charged += length;
             text.extend_from_slice(&rest[..length]);
             self.at += length;
             let bytes_max = if self.is_legacy { STATEMENT_BYTES_MAX } else { DUMPED_BYTES_MAX };
             if text.len() > bytes_max {
-                return Err(invalid("a statement of the script is too long"));
+                return Err(self.unfinished(&text, "a statement of the script is too long"));
             }
             if end.is_some() {
                 let found = self.statement(std::mem::take(&mut text))?;
@@ -338,6 +374,17 @@ impl<'r> Statements<'r> {
                 }
             }
         }
+    }
+
+    /// The error for a statement that cannot be read to its end. It gives the statement's first
+    /// line, which is where a stray quote usually is.
+    fn unfinished(&self, text: &[u8], problem: impl fmt::Display) -> io::Error {
+        if self.is_legacy {
+            return invalid(&problem.to_string());
+        }
+        let valid = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        let before = &text[..scan::first_word(valid).unwrap_or(0)];
+        invalid(&format!("{problem} (line {})", self.line_next + count_lines(before)))
     }
 
     /// The text behind the last statement, as far as it is in memory.

@@ -7,6 +7,8 @@ mod comparing;
 mod confirmation;
 mod describe;
 #[cfg(test)]
+mod ordinary_input;
+#[cfg(test)]
 mod past;
 #[cfg(test)]
 mod rows;
@@ -178,7 +180,7 @@ fn a_dump_is_run_as_a_whole() {
         let before = digest(&fresh);
         let again = quorlite(&fresh, &["restore", path.to_str().expect("it is UTF-8")]).run();
         again.fails(1, "already exists (statement ");
-        assert!(again.stderr.ends_with("; nothing of it was kept\n"), "{}", again.stderr);
+        again.fails(1, "; nothing of it was kept\nSQL text adds to the database.");
         assert_eq!(digest(&fresh), before);
     }
 }

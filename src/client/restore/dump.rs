@@ -1,0 +1,134 @@
+//! Restores a dump over the database that it was taken from, and explains why a dump fails.
+//!
+//! SQL text adds to the live database, so a dump fails at the first table that exists already.
+//! `restore --replace` instead runs the dump into a local file and uploads that file, which replaces
+//! the database atomically and can be reverted with `undo`.
+//!
+//! Whether SQL text conflicts with the live database depends on `DROP`, `IF NOT EXISTS` and unique
+//! keys. A dry run therefore does not guess from the text, but runs it in a copy of that database.
+
+use std::path::Path;
+
+use super::live::{self, LiveSummary};
+use crate::client::failure::{Failure, Status};
+use crate::client::input::CheckedInput;
+use crate::client::inspect::{self, VerifiedFile};
+use crate::client::local::LocalDatabase;
+use crate::client::session::Session;
+use crate::client::terminal::print_error;
+use crate::db::inventory::Element;
+use crate::db::lineage::Lineage;
+use crate::db::upload::Kind;
+use crate::util::advice::{absolute, advice};
+use crate::util::sql_cause::SqlCause;
+
+/// Returns the database that the check of a dump has built, as the file to upload.
+pub(super) fn as_database(
+    source: &CheckedInput,
+    verified: &mut VerifiedFile,
+) -> Result<CheckedInput, Failure> {
+    check_has_schema(&source.name, &verified.elements()?)?;
+    let mut database = source.with_content(verified.scratch.remove(0))?;
+    // A dump may hold only some tables, so it does not prove which writes the result has.
+    database.origin = Lineage::default();
+    verified.kind = Kind::Database;
+    Ok(database)
+}
+
+/// Refuses to replace the database with the result of a blank or truncated dump.
+pub(super) fn check_has_schema(name: &str, elements: &[Element]) -> Result<(), Failure> {
+    if !elements.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::bad_file(format!(
+        "{name}: the SQL text creates no table, so --replace would delete all data; nothing was \
+         loaded"
+    )))
+}
+
+/// Fails if the SQL text of `source`, which creates `elements`, would fail in the live database.
+pub(super) fn check_against_live(
+    (file, source): (&Path, &CheckedInput),
+    elements: &[Element],
+    summary: &LiveSummary,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let is_live = |element: &Element| {
+        summary.elements.iter().any(|live| live.name.eq_ignore_ascii_case(&element.name))
+    };
+    // The text has already run in an empty database, so the download is needed only for a clash.
+    if !elements.iter().any(is_live) {
+        return Ok(());
+    }
+    let name = &source.name;
+    match try_in_live_copy(source, session) {
+        Ok(None) => Ok(()),
+        Ok(Some(error)) => Err(Failure::refused(format!(
+            "{name}: the restore would fail: {error}\n{}",
+            replace_advice(file, session)
+        ))),
+        // The report itself needs neither the permission `backup` nor that much disk space.
+        Err(failure) => {
+            print_error(format_args!(
+                "{name} creates names that exist already, so the restore may fail. It could not be \
+                 tried in a copy of the live database: {failure}\n{}",
+                replace_advice(file, session)
+            ));
+            Ok(())
+        }
+    }
+}
+
+fn try_in_live_copy(
+    source: &CheckedInput,
+    session: &mut Session,
+) -> Result<Option<String>, Failure> {
+    let foreign_keys = live::has_foreign_keys(&mut session.client)?;
+    let copy = LocalDatabase::live(session)?;
+    let _waiting = session.terminal.spinner("rehearsing");
+    let path = source.path().expect("a stream is spooled");
+    inspect::first_sql_error((&source.name, path), &copy.path, foreign_keys, session.terminal)
+}
+
+/// Whether this error of a load says that a table, index, view or trigger exists already.
+pub(in crate::client) fn is_name_clash(error: &str) -> bool {
+    error.contains(" already exists") || error.contains("there is already a")
+}
+
+/// Explains how to replace the database with the dump in `file`.
+pub(in crate::client) fn replace_advice(file: &Path, session: &Session) -> String {
+    let settings = session.client.settings();
+    // A pipe cannot be read again.
+    let file = if file.is_file() { absolute(file) } else { "FILE".to_owned() };
+    let keys = settings.identity_files.iter().map(|key| advice!("--identity {}", absolute(key)));
+    format!(
+        "SQL text adds to the database. The next command replaces the whole database with it \
+         instead, so it also removes tables that the file lacks:\n  {}\nTo revert that, run: {}",
+        settings.aim(advice!("quorlite restore --replace {}", file).and(keys)),
+        settings.aim(advice!("quorlite undo"))
+    )
+}
+
+/// Runs all of a dump that the server has refused. If it fails by itself too, the file is bad.
+pub(super) fn blame_file(failure: Failure, source: &CheckedInput, session: &Session) -> Failure {
+    let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
+    match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
+        Err(own) if own.status == Status::BadFile => hint(own, source),
+        _ => failure,
+    }
+}
+
+/// Suggests `script` for SQL that fails on an empty database.
+pub(super) fn hint(mut failure: Failure, source: &CheckedInput) -> Failure {
+    let why = failure.text.strip_prefix(&format!("{}: ", source.name)).unwrap_or_default();
+    let is_of_statement = failure.status == Status::BadFile && why.contains(" (statement ");
+    let fails_anywhere = matches!(
+        SqlCause::of(None, why),
+        Some(SqlCause::Syntax | SqlCause::Incomplete | SqlCause::NoExtension)
+    );
+    if is_of_statement && !fails_anywhere {
+        failure.text += ", when it is run into an empty database; SQL that changes existing \
+                         tables is for \"quorlite script\"";
+    }
+    failure
+}
