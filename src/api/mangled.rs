@@ -5,7 +5,8 @@
 //! tell that from text that was written on one line, so it runs the text as it is, and only warns.
 //!
 //! Each warning is a header. Because curl shows no headers by default, the JSON also gets the key
-//! `warning` if statements did not run. Otherwise the call may be right, and its output stays.
+//! `warning` if statements did not run or the text is a dump. Otherwise it was probably written on
+//! one line, and the output stays as it was released.
 
 use crate::db::class::StatementClass;
 use crate::db::splitter::Splitter;
@@ -22,6 +23,9 @@ const HIDDEN_STATEMENTS: &str = "statements after a -- comment did not run, beca
 
 const JOINED_LINES: &str = "the SQL text has no line breaks. If it came from curl -d @FILE, values \
     have lost their line breaks too: send a file with --data-binary @FILE";
+
+/// How every dump begins once its line breaks are gone.
+const JOINED_DUMP_START: &[u8] = b"PRAGMA foreign_keys=OFF;BEGIN TRANSACTION;";
 
 pub(super) fn is_from_curl(request: &Request<'_>) -> bool {
     request.header("User-Agent").is_some_and(|agent| agent.starts_with("curl/"))
@@ -52,6 +56,8 @@ enum LineDamage {
 /// Examines SQL text as it streams by. It stops early, usually at the end of the first line.
 pub(super) struct TextWatch {
     splitter: Splitter,
+    /// As many of the first bytes as [`JOINED_DUMP_START`] has.
+    start: Vec<u8>,
     follows_semicolon: bool,
     has_statement: bool,
     /// `None` after a line break, and for a sender that does not remove them.
@@ -61,7 +67,13 @@ pub(super) struct TextWatch {
 impl TextWatch {
     pub(super) fn new(is_from_curl: bool) -> Self {
         let damage = is_from_curl.then_some(LineDamage::None);
-        Self { splitter: Splitter::new(), follows_semicolon: false, has_statement: false, damage }
+        Self {
+            splitter: Splitter::new(),
+            start: Vec::new(),
+            follows_semicolon: false,
+            has_statement: false,
+            damage,
+        }
     }
 
     pub(super) fn feed(&mut self, bytes: &[u8]) {
@@ -69,6 +81,9 @@ impl TextWatch {
         for &byte in bytes.iter().filter(|byte| byte.is_ascii() && **byte != 0) {
             if self.has_statement && self.damage.is_none() {
                 return;
+            }
+            if self.start.len() < JOINED_DUMP_START.len() {
+                self.start.push(byte);
             }
             let found = if byte == b';' && self.splitter.is_in_line_comment() {
                 LineDamage::HiddenStatements
@@ -100,7 +115,9 @@ impl TextWatch {
     pub(super) fn annotate(&self, reply: Reply) -> Reply {
         match self.warning() {
             None => reply,
-            Some(HIDDEN_STATEMENTS) => with_visible_warning(reply, HIDDEN_STATEMENTS),
+            Some(warning) if warning == HIDDEN_STATEMENTS || self.start == JOINED_DUMP_START => {
+                with_visible_warning(reply, warning)
+            }
             Some(warning) => reply.with(WARNING_HEADER, warning),
         }
     }

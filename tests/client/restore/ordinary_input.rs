@@ -214,6 +214,8 @@ fn slips_with_curl_get_a_warning() {
         let joined = send("DELETE FROM t;INSERT INTO t VALUES('ab');");
         assert!(is_advised(&json!(joined.header(WARNING))), "{route}");
         assert_eq!(joined.json().get("warning"), None);
+        let dump = "PRAGMA foreign_keys=OFF;BEGIN TRANSACTION;INSERT INTO t VALUES('ab');COMMIT;";
+        assert!(is_advised(&send(dump).json()["warning"]), "{route}");
     }
     let form = "------b\r\nContent-Disposition: form-data\r\n\r\nSELECT 1;\r\n------b--\r\n";
     for (kind, body) in [("multipart/form-data", form), ("text/plain", "dump.sql")] {
