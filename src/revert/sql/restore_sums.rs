@@ -63,8 +63,8 @@ impl TableRestorePlanner<'_> {
         let increments = version(&live.connection)? - version(&file.connection)?;
         let added = live.objects.iter().filter(|one| file.find(&one.kind, &one.name).is_none());
         let unaccounted = increments - i64::try_from(added.count()).unwrap_or(i64::MAX);
-        // VACUUM increments the version too, either in the database or in the backup.
-        Ok(unaccounted.abs() <= 1)
+        // A vacuumed backup is one version ahead of its database.
+        Ok(matches!(unaccounted, -1 | 0))
     }
 
     /// `None` if the file has nothing in that table that could count twice.

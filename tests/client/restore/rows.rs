@@ -443,7 +443,7 @@ fn a_direct_change_of_a_sum_stays_unless_rows_might_count_twice() {
     for (since, options, expected) in [
         (fee.to_owned(), "--table i", "105,7"),
         (format!("{fee}; INSERT INTO i(o, cents) VALUES(1, 20)"), "--table i", "110,7"),
-        (format!("{fee}; CREATE INDEX n ON c(n); VACUUM"), "--table i --only-missing", "115,7"),
+        (format!("{fee}; CREATE INDEX n ON c(n)"), "--table i --only-missing", "115,7"),
     ] {
         begin(&since);
         let ran = restore(&fixture.0, &words(options));
