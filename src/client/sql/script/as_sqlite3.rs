@@ -73,7 +73,7 @@ impl Sqlite3Command {
         runner.guessed_name = guessed_name;
         runner.print_as_sqlite3();
         let ran = runner.run_command_line(&line);
-        if let (Ok(()), Some(name)) = (&ran, &runner.guessed_name) {
+        if let (Ok(()), Some(name)) = (&ran, &mut runner.guessed_name) {
             name.warn_if_undecided();
         }
         if ran.is_ok() && runner.sender.stream.is_open {

@@ -7,7 +7,6 @@ use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::{LOSSLESS, RowFormat};
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::context::DotContext;
-use crate::client::sql::sqlite3::guessed_names::GuessedName;
 use crate::client::sql::sqlite3::words::{self, expected, unsupported};
 use crate::client::sql::sqlite3::{catalog, copies, dump, import, modes};
 use crate::client::terminal;
@@ -115,7 +114,7 @@ impl ScriptRunner<'_> {
         words: &[String],
         is_restore: bool,
     ) -> Result<(), Failure> {
-        self.guessed_name.as_ref().map_or(Ok(()), GuessedName::refuse_if_undecided)?;
+        self.guessed_name.as_mut().map_or(Ok(()), |name| name.check_write(is_restore))?;
         run(&mut self.context(), words)?;
         if is_restore && let Some(name) = &self.guessed_name {
             name.warn_after_restore(self.session.client.settings());

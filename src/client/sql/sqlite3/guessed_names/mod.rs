@@ -11,7 +11,10 @@
 //!    that needs or creates a table decides. For example, `INSERT INTO checks ...` can only be meant
 //!    for the cluster if that has the table, whereas `CREATE TABLE checks ...` is refused.
 //!    Statements that only read or use temporary tables decide nothing, and run with a warning.
-//! 3. A call that drops or replaces data prints a warning.
+//! 3. Rule 2 can be wrong, for example if a script probes its scratch database for a table. With
+//!    such a name, each call that writes prints a warning, and `DROP TABLE` and `.restore` are
+//!    always refused.
+//! 4. With the first name, a call that drops or replaces data prints a warning.
 //!
 //! | file      | purpose                                               |
 //! |-----------|-------------------------------------------------------|
@@ -48,7 +51,7 @@ const REMEDY: &str = "name the cluster's files in QUORLITE_PLACEHOLDER, as `quor
 /// The file name of a call that goes to the cluster although no placeholder says so.
 pub(in crate::client::sql) struct GuessedName {
     name: String,
-    /// Set while the name may still be a scratch database.
+    /// Set unless it is the script's first name.
     doubt: Option<Doubt>,
     has_warned: bool,
 }
@@ -60,6 +63,8 @@ struct Doubt {
     reason: String,
     /// False for a file that `mktemp` has created. A script may have meant to copy a database to it.
     may_mean_cluster: bool,
+    /// Whether a statement has needed a table of the cluster.
+    is_accepted: bool,
 }
 
 impl GuessedName {
@@ -90,14 +95,20 @@ impl GuessedName {
         let doubt = if is_from_mktemp {
             let reason = "looks like a scratch file from mktemp".to_owned();
             let records = records.map_err(|_| refusal(name, &reason))?;
-            Some(Doubt { may_mean_cluster: !fs::is_present(&path), path, records, reason })
+            Some(Doubt {
+                may_mean_cluster: !fs::is_present(&path),
+                path,
+                records,
+                reason,
+                is_accepted: false,
+            })
         } else {
             Doubt::for_second_name(path, records, input).unwrap_or_else(|error| {
                 terminal::warn(format_args!("every name means the cluster ({error}): {REMEDY}"));
                 None
             })
         };
-        let doubt = doubt.map_or(Ok(None), |doubt| doubt.unless_decided(name))?;
+        let doubt = doubt.map(|doubt| doubt.with_earlier_calls(name)).transpose()?;
         // This may be the file that the script has used until its move.
         if is_local {
             terminal::warn(format_args!(
@@ -108,40 +119,49 @@ impl GuessedName {
     }
 
     pub(in crate::client::sql) fn is_undecided(&self) -> bool {
-        self.doubt.is_some()
+        self.doubt.as_ref().is_some_and(|doubt| !doubt.is_accepted)
     }
 
-    /// Applies rules 2 and 3 to a statement that is about to run. While the name is undecided, all
+    /// Applies rules 2 to 4 to a statement that is about to run. While the name is undecided, all
     /// earlier statements must have been sent.
     pub(in crate::client::sql) fn check_statement(
         &mut self,
         statement: &InputStatement,
         context: &mut DotContext<'_>,
     ) -> Result<(), Failure> {
-        if self.is_undecided() {
-            match table_missing_in_empty_database(statement) {
-                Some(table) if cluster_has_table(context, &table)? => self.accept(&table)?,
+        if self.is_undecided()
+            && let Some(table) = table_missing_in_empty_database(statement)
+        {
+            if cluster_has_table(context, &table)? {
+                self.accept(&table)?;
+            } else if statement.class != StatementClass::Create {
                 // The table is temporary, or the statement fails in either database.
-                Some(_) => return Ok(()),
-                None if changes_database(statement) => self.refuse_if_undecided()?,
-                None => {}
+                return Ok(());
             }
         }
-        if drops_or_replaces_data(statement) && !std::mem::replace(&mut self.has_warned, true) {
-            terminal::warn(format_args!(
-                "{} means the cluster, so this call drops or replaces live data: {REMEDY}",
-                self.name
-            ));
+        let drops_table = statement.class == StatementClass::Drop && has_word(statement, "TABLE");
+        if changes_database(statement) {
+            self.check_write(drops_table)?;
+        }
+        if drops_table || replaces_data(statement) {
+            self.warn_once("means the cluster, so this call drops or replaces live data");
         }
         Ok(())
     }
 
-    /// For a write that would also work in an empty scratch database.
-    pub(in crate::client::sql) fn refuse_if_undecided(&self) -> Result<(), Failure> {
-        let Some(doubt) = &self.doubt else { return Ok(()) };
-        // The script may go on, and its next call would need the tables that this one creates.
-        doubt.records.set_meaning(&doubt.path, NameMeaning::Scratch);
-        Err(refusal(&self.name, &doubt.reason))
+    /// Applies rules 2 and 3 to a write that is not known to need a table of the cluster.
+    pub(in crate::client::sql) fn check_write(
+        &mut self,
+        is_destructive: bool,
+    ) -> Result<(), Failure> {
+        match &self.doubt {
+            Some(doubt) if is_destructive || !doubt.is_accepted => {
+                return Err(doubt.refuse(&self.name));
+            }
+            Some(_) => self.warn_once("is taken for the cluster, so this call changes live data"),
+            None => {}
+        }
+        Ok(())
     }
 
     pub(in crate::client::sql) fn warn_after_restore(&self, settings: &ConnectionSettings) {
@@ -154,25 +174,29 @@ impl GuessedName {
     }
 
     /// For the end of a call that has run.
-    pub(in crate::client::sql) fn warn_if_undecided(&self) {
-        if let Some(Doubt { reason, .. }) = &self.doubt {
-            let name = &self.name;
-            terminal::warn(format_args!(
-                "{name} {reason}, but this call ran on the cluster: {REMEDY}"
-            ));
+    pub(in crate::client::sql) fn warn_if_undecided(&mut self) {
+        if let Some(Doubt { reason, is_accepted: false, .. }) = &self.doubt {
+            self.warn_once(&format!("{reason}, but this call ran on the cluster"));
         }
     }
 
     fn accept(&mut self, table: &str) -> Result<(), Failure> {
-        let Some(doubt) = self.doubt.take_if(|doubt| doubt.may_mean_cluster) else {
-            return self.refuse_if_undecided();
-        };
-        doubt.records.set_meaning(&doubt.path, NameMeaning::Cluster);
-        terminal::warn(format_args!(
-            "{} is taken for the cluster, because this call needs its table {table}: {REMEDY}",
-            self.name
+        let Some(doubt) = &mut self.doubt else { return Ok(()) };
+        if !doubt.may_mean_cluster {
+            return Err(doubt.refuse(&self.name));
+        }
+        doubt.is_accepted = true;
+        doubt.records.mark_as_cluster(&doubt.path);
+        self.warn_once(&format!(
+            "is taken for the cluster, because this call needs its table {table}"
         ));
         Ok(())
+    }
+
+    fn warn_once(&mut self, text: &str) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            terminal::warn(format_args!("{} {text}: {REMEDY}", self.name));
+        }
     }
 }
 
@@ -192,23 +216,30 @@ impl Doubt {
             records,
             reason,
             may_mean_cluster: true,
+            is_accepted: false,
         }))
     }
 
-    /// `None` if an earlier call has shown that the name means the cluster.
-    fn unless_decided(self, name: &str) -> Result<Option<Self>, Failure> {
+    fn with_earlier_calls(self, name: &str) -> Result<Self, Failure> {
         // A file with contents is a database or a copy, so it does not start empty.
         let is_empty = !fs::metadata(&self.path).is_ok_and(|file| file.len() > 0);
         match self.records.meaning(&self.path) {
-            Some(NameMeaning::Cluster) if is_empty => Ok(None),
-            None if is_empty => Ok(Some(self)),
+            Some(NameMeaning::Cluster) if is_empty => Ok(Self { is_accepted: true, ..self }),
+            None if is_empty => Ok(self),
             _ => Err(refusal(name, &self.reason)),
         }
+    }
+
+    /// Also refuses the later calls for this name. The script may go on, and those calls would
+    /// expect the tables as this one leaves them.
+    fn refuse(&self, name: &str) -> Failure {
+        self.records.mark_as_scratch(&self.path);
+        refusal(name, &self.reason)
     }
 }
 
 fn refusal(name: &str, reason: &str) -> Failure {
-    Failure::usage(format!("{name} {reason}, so this call changed nothing: {REMEDY}"))
+    Failure::usage(format!("{name} {reason}, so this call was stopped: {REMEDY}"))
 }
 
 /// Asks SQLite which table the statement needs. A `DROP TABLE` does not count, because scripts often
@@ -224,15 +255,17 @@ fn table_missing_in_empty_database(statement: &InputStatement) -> Option<String>
     else {
         return None;
     };
-    let table = message.strip_prefix("no such table: ")?;
-    Some(table.strip_prefix("main.").unwrap_or(table).to_owned())
+    message.strip_prefix("no such table: ").map(str::to_owned)
 }
 
-/// A temporary table of the same name hides that of the cluster.
+/// A temporary table hides that of the cluster, unless the name begins with `main.`.
 fn cluster_has_table(context: &mut DotContext<'_>, table: &str) -> Result<bool, Failure> {
+    let (name, filter) =
+        table.strip_prefix("main.").map_or((table, "1"), |name| (name, "schema = 'main'"));
     let sql = format!(
-        "SELECT count(*) FROM pragma_table_list({}) HAVING count(*) > 0 AND NOT max(schema = 'temp')",
-        literal_of(table)
+        "SELECT count(*) FROM pragma_table_list({}) WHERE {filter}
+         HAVING count(*) > 0 AND NOT max(schema = 'temp')",
+        literal_of(name)
     );
     Ok(!context.texts(&sql)?.is_empty())
 }
@@ -250,16 +283,18 @@ fn changes_database(statement: &InputStatement) -> bool {
         || statement.class.is_pragma() && Pragma::of(&statement.sql).is_some_and(sets_file)
 }
 
-/// Whether it drops a table or a column, or deletes or updates all rows. This only selects a
-/// warning, so a scan of the text is enough.
-fn drops_or_replaces_data(statement: &InputStatement) -> bool {
-    let has = |word: &str| tokens(&statement.sql).any(|token| token.is_word(word));
+/// Whether it drops a column, or deletes or updates all rows. This only selects a warning, so a scan
+/// of the text is enough.
+fn replaces_data(statement: &InputStatement) -> bool {
     match statement.class {
-        StatementClass::Drop => has("TABLE"),
-        StatementClass::Alter => has("DROP"),
-        StatementClass::Change => !has("WHERE"),
+        StatementClass::Alter => has_word(statement, "DROP"),
+        StatementClass::Change => !has_word(statement, "WHERE"),
         _ => false,
     }
+}
+
+fn has_word(statement: &InputStatement, word: &str) -> bool {
+    tokens(&statement.sql).any(|token| token.is_word(word))
 }
 
 /// Whether a script's line reads `sqlite3 ONE ... | sqlite3 OTHER`. The program may be a variable.

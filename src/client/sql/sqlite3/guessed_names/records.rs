@@ -1,8 +1,8 @@
 //! Remembers the file names that a running script has used, across its calls of `sqlite3`.
 //!
 //! A record is a symbolic link, because only one of two calls can create a link. The link
-//! `SPACE.RUN.CLUSTER` leads to the script's first name, and `SPACE.RUN.CLUSTER.NAME` says what
-//! another name means. A record counts while its script runs, and a later script removes it.
+//! `SPACE.RUN.CLUSTER` leads to the script's first name, and `SPACE.RUN.CLUSTER.NAME.MEANING` marks
+//! another name. A record counts while its script runs, and a later script removes it.
 //!
 //! Each run of a script has its own first name, which also binds the scripts that it starts. The
 //! commands typed in one terminal count as one script. In a pipeline, the call that writes comes
@@ -85,18 +85,22 @@ impl NameRecords {
         self.read("").map_or_else(|| self.create("", path), Ok)
     }
 
+    /// A name that was refused once stays a scratch database.
     pub(super) fn meaning(&self, path: &Path) -> Option<NameMeaning> {
-        let is_cluster = self.read(&suffix_for(path))? == Path::new("cluster");
-        Some(if is_cluster { NameMeaning::Cluster } else { NameMeaning::Scratch })
+        let has_mark = |mark| self.read(&suffix_for(path, mark)).is_some();
+        if has_mark("scratch") {
+            return Some(NameMeaning::Scratch);
+        }
+        has_mark("cluster").then_some(NameMeaning::Cluster)
     }
 
-    pub(super) fn set_meaning(&self, path: &Path, meaning: NameMeaning) {
-        let word = match meaning {
-            NameMeaning::Cluster => "cluster",
-            NameMeaning::Scratch => "scratch",
-        };
-        // Without the record, the next call decides again.
-        self.create(&suffix_for(path), word.as_ref()).ok();
+    /// If a mark cannot be stored, the next call decides again.
+    pub(super) fn mark_as_cluster(&self, path: &Path) {
+        self.create(&suffix_for(path, "cluster"), path).ok();
+    }
+
+    pub(super) fn mark_as_scratch(&self, path: &Path) {
+        self.create(&suffix_for(path, "scratch"), path).ok();
     }
 
     fn read(&self, suffix: &str) -> Option<PathBuf> {
@@ -118,8 +122,8 @@ impl NameRecords {
     }
 }
 
-fn suffix_for(path: &Path) -> String {
-    format!(".{}", short_hash(&path.to_string_lossy()))
+fn suffix_for(path: &Path, mark: &str) -> String {
+    format!(".{}.{mark}", short_hash(&path.to_string_lossy()))
 }
 
 fn private_folder() -> io::Result<PathBuf> {
