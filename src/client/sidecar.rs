@@ -20,8 +20,9 @@ use crate::db::lineage::Lineage;
 use crate::db::mirror::beside;
 use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
+use crate::restore::edits::ModificationTime;
 use crate::restore::hidden_sidecar::{self, FileIdentity};
-use crate::restore::sidecar_attribute::{SidecarAttribute, is_newer_than_sidecar};
+use crate::restore::sidecar_attribute;
 use crate::util::hex;
 use crate::util::streams;
 
@@ -114,10 +115,10 @@ pub(super) fn path_of(backup: &Path) -> PathBuf {
 
 /// Whether a program has written to a backup since its sidecar was stored.
 pub(super) fn was_edited(backup: &Path) -> bool {
-    match attribute_in_use(backup) {
-        Some(attribute) => attribute.is_outdated,
-        None => is_newer_than_sidecar(backup, &path_of(backup)),
-    }
+    let recorded = Sidecar::read(backup)
+        .and_then(|sidecar| ModificationTime::deserialize(sidecar.stored.get("modified")?).ok());
+    let file = attribute_in_use(backup).is_none().then(|| path_of(backup));
+    recorded.is_some_and(|time| time.shows_edit(backup, file.as_deref()))
 }
 
 /// Whether the backup has a valid sidecar `NAME.json`, which takes precedence over other places.
@@ -125,8 +126,8 @@ pub(super) fn is_visible(backup: &Path) -> bool {
     Sidecar::read_at(&SidecarPlace::Visible.path_for(backup)).is_some()
 }
 
-fn attribute_in_use(backup: &Path) -> Option<SidecarAttribute> {
-    if is_visible(backup) { None } else { SidecarAttribute::read(backup) }
+fn attribute_in_use(backup: &Path) -> Option<Vec<u8>> {
+    if is_visible(backup) { None } else { sidecar_attribute::read(backup) }
 }
 
 /// How a message refers to the sidecar of this backup.
@@ -174,7 +175,7 @@ impl Sidecar {
     /// The sidecar of this backup, if there is one that can be read.
     pub(super) fn read(backup: &Path) -> Option<Sidecar> {
         match attribute_in_use(backup) {
-            Some(attribute) => Sidecar::parse(attribute.json.as_bytes()),
+            Some(json) => Sidecar::parse(&json),
             None => Sidecar::read_at(&path_of(backup)),
         }
     }
@@ -212,9 +213,14 @@ impl Sidecar {
         )))
     }
 
+    /// Adds the modification time of `backup`, which must not be written afterwards.
+    pub(super) fn record_modification_time(&mut self, backup: &Path) {
+        self.stored = self.with(json!({ "modified": ModificationTime::record(backup) }));
+    }
+
     /// Stores the sidecar in an attribute of `backup`. Returns false if its file system cannot.
     pub(super) fn write_attribute(&self, backup: &Path) -> bool {
-        SidecarAttribute::write(backup, &self.stored.to_string())
+        sidecar_attribute::write(backup, &self.stored.to_string())
     }
 
     fn parse(text: &[u8]) -> Option<Sidecar> {

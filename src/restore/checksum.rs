@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::catalogue::Catalogue;
-use super::hidden_sidecar;
-use super::sidecar_attribute::{SidecarAttribute, is_newer_than_sidecar};
+use super::edits::ModificationTime;
+use super::{hidden_sidecar, sidecar_attribute};
 use crate::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, throttle};
 use crate::os::fs::{self, File};
 use crate::util::stop::Stop;
@@ -32,6 +32,19 @@ struct SidecarFields {
     sha256: String,
     #[serde(rename = "sequence")]
     _sequence: u64,
+    modified: Option<ModificationTime>,
+}
+
+impl SidecarFields {
+    fn read(backend: &dyn StorageBackend, backup: &str, name: &str) -> Option<Self> {
+        match backend.get(name).and_then(|file| Ok(streams::start(file, SIDECAR_BYTES_MAX)?)) {
+            Ok(text) => return serde_json::from_slice(&text).ok(),
+            // The keys may allow reading only the backup.
+            Err(BackendError::Missing(_) | BackendError::Denied(_)) => {}
+            Err(why) => log::warn!("{backup} is not compared with {}: {why}", backend.locate(name)),
+        }
+        None
+    }
 }
 
 impl RecordedChecksum {
@@ -46,7 +59,8 @@ impl RecordedChecksum {
             // A command may give the backup itself for every name, and may work only once.
             BackendKind::Command => None,
             BackendKind::Folder => Self::in_directory(backend, backup, &visible),
-            _ => Self::in_file(backend, backup, &visible),
+            _ => SidecarFields::read(backend, backup, &visible)
+                .map(|fields| Self { sha256: fields.sha256, place: backend.locate(&visible) }),
         }
     }
 
@@ -54,37 +68,22 @@ impl RecordedChecksum {
     fn in_directory(backend: &dyn StorageBackend, backup: &str, visible: &str) -> Option<Self> {
         let path = PathBuf::from(backend.locate(backup));
         let in_file = |name: &str| {
-            let recorded = Self::in_file(backend, backup, name)?;
-            Some((recorded, is_newer_than_sidecar(&path, backend.locate(name).as_ref())))
+            Some((SidecarFields::read(backend, backup, name)?, Some(backend.locate(name))))
         };
-        let in_attribute = || {
-            let attribute = SidecarAttribute::read(&path)?;
-            let SidecarFields { sha256, .. } = serde_json::from_str(&attribute.json).ok()?;
-            Some((Self { sha256, place: "its sidecar".to_owned() }, attribute.is_outdated))
-        };
-        let (recorded, was_written) = in_file(visible)
+        let in_attribute =
+            || Some((serde_json::from_slice(&sidecar_attribute::read(&path)?).ok()?, None));
+        let (SidecarFields { sha256, modified, .. }, file) = in_file(visible)
             .or_else(in_attribute)
             .or_else(|| in_file(hidden_sidecar::find(&path)?.file_name()?.to_str()?))?;
+        let was_written =
+            modified.is_some_and(|time| time.shows_edit(&path, file.as_deref().map(Path::new)));
+        let recorded = Self { sha256, place: file.unwrap_or_else(|| "its sidecar".to_owned()) };
         if was_written && recorded.matches(&path).is_ok_and(|is_same| !is_same) {
             let place = recorded.place;
             log::warn!("{backup} was edited after it was taken, so it differs from {place}");
             return None;
         }
         Some(recorded)
-    }
-
-    fn in_file(backend: &dyn StorageBackend, backup: &str, name: &str) -> Option<Self> {
-        let place = backend.locate(name);
-        match backend.get(name).and_then(|file| Ok(streams::start(file, SIDECAR_BYTES_MAX)?)) {
-            Ok(text) => {
-                let SidecarFields { sha256, .. } = serde_json::from_slice(&text).ok()?;
-                return Some(Self { sha256, place });
-            }
-            // The keys may allow reading only the backup.
-            Err(BackendError::Missing(_) | BackendError::Denied(_)) => {}
-            Err(why) => log::warn!("{backup} is not compared with {place}: {why}"),
-        }
-        None
     }
 
     /// Looks a local file up in the catalogue of its folder, if there is one.

@@ -40,6 +40,7 @@
 //! | `succession` | which timelines a restore or a takeover has replaced |
 //! | `fetch`, `download` | getting the newest intact backup; unpacking one |
 //! | `checksum` | a sidecar at a target; a catalogue beside a local file |
+//! | `edits` | tells an edited backup from a damaged one |
 //! | `sidecar_attribute` | the sidecar of a backup that a script for `sqlite3` has made |
 //! | `hidden_sidecar` | the same on a file system without extended attributes |
 //! | `downloads` | the cache of one command's downloads |
@@ -67,6 +68,7 @@ mod coverage;
 mod descent;
 mod download;
 mod downloads;
+pub(crate) mod edits;
 mod emptiness;
 mod error;
 mod fetch;

@@ -18,7 +18,6 @@
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use super::destination::{FileDestination, FolderLock, PartFile};
 use super::preserve::{ExistingFile, PreservedFile};
@@ -29,6 +28,7 @@ use crate::client::interrupt::TempPath;
 use crate::client::sidecar::{Sidecar, SidecarPlace};
 use crate::client::terminal::{Terminal, warn};
 use crate::os::fs::{self, File};
+use crate::restore::edits::ModificationTime;
 use crate::restore::hidden_sidecar;
 use crate::storage::{copies, durable};
 
@@ -57,7 +57,7 @@ impl PartFile {
         destination: &FileDestination,
         _folder: &FolderLock,
         old: &ExistingFile,
-        (sidecar, place): (&Sidecar, SidecarPlace),
+        (sidecar, place): (&mut Sidecar, SidecarPlace),
         settings: &ConnectionSettings,
     ) -> Result<Option<PathBuf>, Failure> {
         let target = old.path();
@@ -109,10 +109,10 @@ impl PartFile {
         &self,
         destination: &FileDestination,
         old: Option<&fs::Metadata>,
-        (sidecar, place): (&Sidecar, SidecarPlace),
+        (sidecar, place): (&mut Sidecar, SidecarPlace),
     ) -> Result<Option<TempPath>, Failure> {
         let unfinished = |error| Failure::local("cannot finish the copy", &error);
-        let modified = backdate(self.path());
+        sidecar.record_modification_time(self.path());
         // This comes first, because the new permissions may not allow it.
         let is_attribute = place == SidecarPlace::Hidden && sidecar.write_attribute(self.path());
         let given = self.give_access(old, destination.folder()).map_err(|error| {
@@ -130,8 +130,8 @@ impl PartFile {
         durable::sync(&self.file, self.path())
             .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
             .and_then(|()| file.write_all(sidecar.stored_in(place, self.path()).text().as_bytes()))
-            .map(|()| modified.map(|time| set_modified(description.path(), time)))
-            .and_then(|_| durable::sync(&file, description.path()))
+            .map(|()| ModificationTime::copy_to_sidecar(self.path(), description.path()))
+            .and_then(|()| durable::sync(&file, description.path()))
             .map_err(unfinished)?;
         Ok(Some(description))
     }
@@ -147,20 +147,6 @@ impl PartFile {
         }
         self.file.metadata()
     }
-}
-
-/// Moves the modification time of a file back by the smallest step, and returns the new time.
-///
-/// A backup that is newer than its sidecar counts as edited. File times advance in ticks of up to
-/// two seconds, so without this step an immediate edit could leave the time unchanged.
-fn backdate(path: &Path) -> Option<SystemTime> {
-    let time = fs::metadata(path).ok()?.modified().ok()? - Duration::from_nanos(1);
-    set_modified(path, time).then_some(time)
-}
-
-/// Returns false if the file system refuses. An edit is then only harder to recognise.
-fn set_modified(path: &Path, time: SystemTime) -> bool {
-    fs::on_path(path, || fs::UnwatchedFile::open(path)?.set_modified(time)).is_ok()
 }
 
 /// Gives a private file a mode and a group. If we may not use that group, no group gets access.

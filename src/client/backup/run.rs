@@ -151,7 +151,7 @@ impl BackupRequest<'_> {
             took: began.elapsed(),
             index_damage,
         };
-        let sidecar = self.describe(&done);
+        let mut sidecar = self.describe(&done);
         self.check_target(&part, &done.target)?;
         if let Some(newer) = old.if_ahead()
             && self.is_lagging(&done.head.version, &newer.data_version())
@@ -161,7 +161,8 @@ impl BackupRequest<'_> {
             return self.unchanged(destination, &done.target, &newer, output);
         }
         let (settings, place) = (self.client.settings(), self.options.sidecar_place);
-        let preserved = part.publish(destination, &folder, &old, (&sidecar, place), settings)?;
+        let preserved =
+            part.publish(destination, &folder, &old, (&mut sidecar, place), settings)?;
         drop(folder);
         self.warn_if_set_back(&backups, &done);
         done.warn_of_indexes();

@@ -76,6 +76,8 @@ fn a_second_name_that_may_be_a_scratch_database_is_refused() {
         "sqlite3 a.db .tables; sqlite3 b.db 'SELECT * FROM other' || sqlite3 b.db RECREATE",
         "sqlite3 a.db .tables; sqlite3 b.db RECREATE || sqlite3 b.db 'DELETE FROM t'",
         "sqlite3 a.db .tables; sqlite3 b.db 'CREATE TEMP TABLE t(a); DELETE FROM t' RECREATE",
+        "sqlite3 a.db .tables; sqlite3 b.db 'SELECT * FROM t'; sqlite3 b.db RECREATE",
+        "sqlite3 a.db .tables; sqlite3 b.db 'CREATE TEMP TABLE x(a); CREATE TABLE y AS SELECT * FROM x'",
         "sqlite3 a.db .tables; echo copy >b.db; sqlite3 b.db 'DELETE FROM t'",
     ] {
         assert_ends(&server, &script.replace("RECREATE", RECREATE), 2, "b.db is a second database");
@@ -88,6 +90,7 @@ fn a_name_whose_first_call_needs_the_tables_of_the_cluster_means_the_cluster() {
     let server = shop();
     for call in [
         "sqlite3 b.db 'INSERT INTO t VALUES(1)'; sqlite3 b.db 'CREATE TABLE u(a)'",
+        "sqlite3 b.db 'SELECT * FROM t' 2>/dev/null; sqlite3 b.db 'DELETE FROM t WHERE 0'",
         "cd kept; sqlite3 a.db 'PRAGMA journal_mode=WAL; BEGIN; INSERT INTO T VALUES(1); COMMIT'",
         "cd $(mktemp -d); echo 'INSERT INTO main.t SELECT count(*) FROM u;' | sqlite3 a.db",
     ] {
@@ -131,7 +134,9 @@ fn a_file_from_mktemp_is_refused_and_does_not_count_as_the_first() {
         let script = format!("{making}; sqlite3 $f {RECREATE} || sqlite3 ~/a.db .tables");
         assert_ends(&server, &script, 0, "from mktemp");
     }
-    assert_ends(&server, "sqlite3 $(mktemp) 'DELETE FROM t'", 2, "from mktemp");
+    for sql in ["DELETE FROM t", "CREATE TEMP TABLE t(a); DELETE FROM main.t"] {
+        assert_ends(&server, &format!("sqlite3 $(mktemp) '{sql}'"), 2, "from mktemp");
+    }
     let calculation = "sqlite3 $(mktemp) 'CREATE TEMP TABLE t(a); INSERT INTO t VALUES(1)'";
     assert_ends(&server, calculation, 0, "this call ran on the cluster");
     let logged = "exec >said; f=$(mktemp -t try.XXXXXX); echo $f
@@ -253,6 +258,8 @@ fn an_edited_backup_is_used_with_a_warning() {
         assert_eq!(server.value("SELECT a FROM t"), "Roses", "{restore}");
     }
     assert_ends(&server, "quorlite restore kept/b", 7, "remove kept/b.json");
+    // After a copy, the times no longer tell an edit from damage.
+    assert_ends(&server, "cp kept/b.json kept/b .; sqlite3 a.db '.restore b'", 1, "has changed");
 }
 
 #[test]
