@@ -30,28 +30,39 @@ static FITTING_BYTES_MAX: LazyLock<usize> = LazyLock::new(|| {
 
 /// Fails if a statement may not grow to this length.
 pub(super) fn check_length(bytes: usize) -> io::Result<()> {
-    check_within(bytes, STATEMENT_BYTES_MAX)
+    if bytes <= SHORT_BYTES_MAX || bytes <= STATEMENT_BYTES_MAX.min(*FITTING_BYTES_MAX) {
+        return Ok(());
+    }
+    Err(too_long(STATEMENT_BYTES_MAX.min(*FITTING_BYTES_MAX), STATEMENT_BYTES_MAX))
 }
 
-/// Like [`check_length`], for a dump that is loaded. Its statements may be longer.
+/// Like [`check_length`], for a dump that runs in a local file. Only its buffer must be able to
+/// double, because SQLite reports its own lack of memory as an error.
 pub(super) fn check_dumped_length(bytes: usize) -> io::Result<()> {
-    check_within(bytes, DUMPED_BYTES_MAX)
+    if bytes <= SHORT_BYTES_MAX || bytes <= DUMPED_BYTES_MAX && has_memory_for(bytes, 2) {
+        return Ok(());
+    }
+    Err(too_long(bytes.min(DUMPED_BYTES_MAX), DUMPED_BYTES_MAX))
 }
 
-fn check_within(bytes: usize, ceiling: usize) -> io::Result<()> {
-    if bytes <= SHORT_BYTES_MAX {
-        return Ok(());
-    }
-    let bytes_max = ceiling.min(*FITTING_BYTES_MAX);
-    if bytes <= bytes_max {
-        return Ok(());
-    }
+/// Whether the allocator grants `copies` times this size now. A cgroup fails no allocation, so its
+/// limit is checked separately.
+pub(super) fn has_memory_for(bytes: usize, copies: usize) -> bool {
+    static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(crate::os::memory_bytes);
+    let mut probe = Vec::<u8>::new();
+    let is_granted = probe.try_reserve_exact(bytes * copies).is_ok();
+    // The optimizer would otherwise remove the unused allocation.
+    std::hint::black_box(&probe);
+    is_granted && bytes as u64 * RESIDENT_COPIES <= *MEMORY_BYTES
+}
+
+fn too_long(bytes_max: usize, ceiling: usize) -> io::Error {
     let why = if bytes_max < ceiling { " with this little memory" } else { "" };
-    Err(invalid(&format!(
+    invalid(&format!(
         "a statement is too long: the limit is {} MiB{why}; look for an unclosed quote or a \
          missing semicolon",
         bytes_max >> 20
-    )))
+    ))
 }
 
 /// Frees the spare room of a long statement, and refuses it if it ends inside quotes. SQLite's

@@ -3,8 +3,8 @@
 //! After a crash, a file may have its new length without its new content. The writer then appends
 //! its next line directly after the NUL bytes, so a cut line and an intact one look like one line.
 //!
-//! Text may also contain NUL bytes, and `query --format csv` writes them unchanged. Short runs and
-//! the padding at the end of a field are therefore stored, with a warning.
+//! Text may also contain NUL bytes, and `query --format csv` writes them unchanged. Quoted values,
+//! short runs and the padding at the end of a field are therefore stored, with a warning.
 
 /// A shorter run may be part of a value: a binary 64-bit number has up to seven NUL bytes.
 const HOLE_BYTES_MIN: usize = 8;
@@ -18,22 +18,23 @@ const FIELD_ENDS: &[u8] = b",;\t|\r\n";
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the line is damaged by a run of NUL bytes, as after a power failure: delete them and the \
-     text before them in this line, or import with --follow, which leaves out only that part"
+     text before them in this line, or import with --follow, which leaves out only that part. \
+     If they belong to a value, put it in double quotes"
 )]
-pub(super) struct DamagedLine;
+pub(crate) struct DamagedLine;
 
 /// Whether a run of `length` NUL bytes is a hole. `next` is the byte after it, if there is one.
-pub(super) fn is_hole(length: usize, next: Option<u8>) -> bool {
+pub(crate) fn is_hole(length: usize, next: Option<u8>) -> bool {
     let ends_field = next.is_none_or(|byte| FIELD_ENDS.contains(&byte));
     if ends_field { length > PADDING_BYTES_MAX } else { length >= HOLE_BYTES_MIN }
 }
 
 /// Whether `text` has several NUL bytes in a row. A single one is an ordinary character.
-pub(super) fn has_run(text: &[u8]) -> bool {
+pub(crate) fn has_run(text: &[u8]) -> bool {
     text.contains(&0) && text.windows(2).any(|pair| pair == [0, 0])
 }
 
-pub(super) fn has_hole(text: &[u8]) -> bool {
+pub(crate) fn has_hole(text: &[u8]) -> bool {
     let mut length = 0;
     let mut bytes = text.iter().copied().map(Some).chain([None]);
     has_run(text)

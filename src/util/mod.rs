@@ -7,6 +7,7 @@ pub(crate) mod clock_steps;
 pub(crate) mod error_code;
 pub(crate) mod guess;
 pub(crate) mod hex;
+pub(crate) mod holes;
 pub(crate) mod injected_bug;
 pub(crate) mod packed;
 pub(crate) mod separated;

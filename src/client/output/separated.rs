@@ -13,6 +13,7 @@ use std::io::{self, Write};
 use super::cell::CellValue;
 use super::{RowFormat, RowStyle};
 use crate::client::results::Rows;
+use crate::util::holes::has_hole;
 use crate::util::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
@@ -22,7 +23,9 @@ pub(super) fn write_csv(
     rows: &Rows<'_>,
 ) -> io::Result<()> {
     let null = style.null_or("");
-    let needs_quotes = |text: &str| separated::needs_quotes(text, null);
+    // `import` takes a long run of NUL bytes outside quotes for damage by a power failure.
+    let needs_quotes =
+        |text: &str| separated::needs_quotes(text, null) || has_hole(text.as_bytes());
     let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
     let plain = |text: Cow<'_, str>| -> String {
         format!("{}{text}", if style.has_no_formulas { formula_guard(&text) } else { "" })

@@ -64,7 +64,8 @@ pub(super) fn check_against_live(
     match try_in_live_copy(source, session) {
         Ok(None) => Ok(()),
         Ok(Some(error)) => Err(Failure::refused(format!(
-            "{name}: the restore would fail: {error}\n{}",
+            "{name}: the restore would fail: {error}. The file itself is valid; to check only \
+             that, add --offline.\n{}",
             replace_advice(file, session)
         ))),
         // The report itself needs neither the permission `backup` nor that much disk space.

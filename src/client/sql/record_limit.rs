@@ -4,9 +4,7 @@
 //! program. Readers therefore call [`check`] while a record grows. It asks the allocator instead of
 //! estimating the free memory, so that a large record is refused only if it would not fit.
 
-use std::sync::LazyLock;
-
-use crate::os;
+use crate::client::statement_limit::has_memory_for;
 
 /// The limit if memory is plentiful, so that an unclosed quote in a huge file is reported quickly.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
@@ -19,11 +17,6 @@ const SMALL_RECORD_BYTES: usize = 1 << 20;
 
 /// A record is copied into a statement, whose buffer may double, and from there into a request.
 const RESERVED_COPIES: usize = 3;
-
-/// At least this many copies are resident at once. A cgroup limits those, and fails no allocation.
-const RESIDENT_COPIES: u64 = 2;
-
-static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(os::memory_bytes);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RecordTooLarge {
@@ -45,17 +38,9 @@ pub(super) enum RecordTooLarge {
 pub(super) fn check(bytes: usize) -> Result<(), RecordTooLarge> {
     if bytes > RECORD_BYTES_MAX {
         Err(RecordTooLarge::Limit)
-    } else if bytes > SMALL_RECORD_BYTES && !has_memory_for(bytes) {
+    } else if bytes > SMALL_RECORD_BYTES && !has_memory_for(bytes, RESERVED_COPIES) {
         Err(RecordTooLarge::Memory(bytes))
     } else {
         Ok(())
     }
-}
-
-fn has_memory_for(bytes: usize) -> bool {
-    let mut probe = Vec::<u8>::new();
-    let is_granted = probe.try_reserve_exact(bytes * RESERVED_COPIES).is_ok();
-    // The optimizer would otherwise remove the unused allocation.
-    std::hint::black_box(&probe);
-    is_granted && bytes as u64 * RESIDENT_COPIES <= *MEMORY_BYTES
 }

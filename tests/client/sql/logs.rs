@@ -81,10 +81,20 @@ fn a_late_decimal_comma_is_stored_and_reports_the_earlier_rows() {
     let mut client = follow(&server, &[]);
     client.feed("note;n\na;1.234\n");
     await_rows(&server, "1.234");
-    client.feed("b;987,5\nc;1.002\n");
+    client.feed("b;987,5\nc;1.002\nd;1,5\ne;2,5\nf;3,5\ng;1.003\n");
     assert_eq!(client.status(), Some(7));
-    await_rows(&server, "1.234,987.5,1002");
-    await_message(&server, "stdin:3: the number \"987,5\" has a decimal comma, but earlier");
+    await_rows(&server, "1.234,987.5,1.002,1.5,2.5,3.5,1003");
+    await_message(&server, "stdin:3: the number \"987,5\" has a decimal comma, but numbers");
+}
+
+#[test]
+fn one_garbled_line_does_not_multiply_the_other_readings() {
+    let (server, readings) = (server(), "a;3.301\n".repeat(20));
+    let input = format!("note;n\n{readings}a;3,3\n{readings}");
+    import(&server, &["--follow"], &input).fails(7, "has a decimal comma");
+    assert_eq!(server.query("SELECT count(*), max(n) FROM t"), json!([[41, 3.301]]));
+    import(&server, &["--follow"], "n;x\n1,234;2.1\n0,235;2.1\n").expect();
+    assert_eq!(server.value("SELECT group_concat(n) FROM t"), "1.234,0.235");
 }
 
 #[test]
@@ -147,6 +157,10 @@ fn a_line_that_is_cut_by_nul_bytes_is_reported_and_the_next_is_kept() {
         import(&server, mode, "note,n\na\0b\0\0,1\n").fails(0, "line 2 contains NUL bytes");
         assert_eq!(server.value("SELECT hex(note) FROM t"), "6100620000");
     }
+    server.execute(&["UPDATE t SET note = 'a' || char(0, 0, 0, 0, 0, 0, 0, 0) || 'b'"]);
+    let exported = quorlite(&server, &["query", "-f", "csv", "SELECT * FROM t"]).run().expect();
+    import(&server, &[], &exported).expect();
+    assert_eq!(server.value("SELECT hex(note) FROM t"), "61000000000000000062");
 }
 
 #[test]

@@ -13,17 +13,18 @@ use serde_json::value::RawValue;
 
 use super::array::{ArraySplitter, BadArray};
 use super::detect::DecodedText;
+use super::non_finite;
 use super::numbers::NumberParser;
 use super::options::{ImportCommand, LineRanges};
 use super::rows::{self, ImportHeader, RowReader, TargetColumns};
 use super::stamp::ArrivalStamp;
 use super::types::{ValueConverter, loses_digits};
-use super::{holes, non_finite};
 use crate::client::failure::Failure;
 use crate::client::output::{CellValue, insert_head};
 use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES};
 use crate::client::sql::source;
 use crate::db::dump::literal;
+use crate::util::holes;
 
 /// The rows of a JSON file.
 pub(super) struct JsonRows {

@@ -2,8 +2,8 @@
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-use super::holes;
 use crate::text;
+use crate::util::holes;
 
 /// A longer line is left out, so that input without line ends cannot fill the memory.
 pub(super) const LINE_BYTES_MAX: usize = 1 << 20;

@@ -18,7 +18,6 @@
 //! | array      | cuts a JSON array into its objects         |
 //! | jsonl      | turns JSON objects into INSERT statements  |
 //! | non_finite | accepts NaN and Infinity in JSON           |
-//! | holes      | recognises damage by NUL bytes             |
 //! | rows       | gathers the statements of either format    |
 //! | stream     | streams a large file                       |
 //! | pipe       | reads a pipe ahead, and hears signals      |
@@ -32,7 +31,6 @@ mod csv;
 mod csv_rows;
 mod detect;
 mod follow;
-mod holes;
 mod jsonl;
 mod layout;
 mod lines;

@@ -2,13 +2,13 @@
 
 use super::columns;
 use super::csv::CsvRecord;
-use super::holes::{self, DamagedLine};
 use super::layout::{self, ColumnSums};
 use super::options::ImportCommand;
 use super::types::{ConversionError, ValueConverter};
 use crate::client::failure::Failure;
 use crate::client::screen::unescaped;
 use crate::db::dump::literal;
+use crate::util::holes::{self, DamagedLine};
 
 /// The escapes of `query --format tsv`.
 const TSV_ESCAPES: [(char, char); 3] = [('t', '\t'), ('n', '\n'), ('r', '\r')];

@@ -4,11 +4,14 @@
 //! following lines count too. A stream differs in two ways, because it cannot be corrected and
 //! imported again:
 //!
-//! * An unambiguous number is always accepted, and the majority of recent ones decides. A garbled
-//!   line therefore does not change how later lines are read. Each column has its own majority. A
-//!   column without one follows the others, if those agree.
-//! * Without any evidence, a point is assumed to be a decimal point, and a comma between semicolons
-//!   to be a decimal comma. The user is warned, and is told if later numbers contradict that.
+//! * An unambiguous number is always accepted, and the majority of recent ones decides. Each column
+//!   has its own majority. A column without one follows the others, if those agree.
+//! * Without evidence, a point is assumed to be a decimal point, and a comma between semicolons to
+//!   be a decimal comma. The user is warned, and is told if later numbers contradict that.
+//!
+//! A garbled line must not multiply the other readings by 1000. For example, a voltmeter that prints
+//! `3.301` never gives evidence, so a single `3,3` would be the majority. One number therefore does
+//! not decide for a long sample, and only several in a row overturn an assumption.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,9 @@ use crate::client::terminal;
 
 /// A majority survives two garbled numbers in a row. The bound lets it follow a replaced device.
 const LEAD_MAX: i8 = 3;
+
+/// A single line of a sample decides for at most this many others, because it may be garbled.
+const DECIDED_BY_ONE_MAX: usize = 10;
 
 /// What the numbers of a stream have shown. It is stored with the position in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,14 +100,15 @@ impl DecimalSigns {
             return Ok(Vec::new());
         }
         let numbers = row.numbers();
-        self.check_assumption(row, &numbers);
         self.count(&numbers);
+        self.check_assumption(row, &numbers);
         let is_open = |number: &RowNumber<'_>| {
             !matches!(number.hint, SeparatorHint::Decimal(_))
-                && self.majority(number.column).is_none()
+                && (!self.leads.contains_key(number.column)
+                    || self.majority(number.column).is_none())
         };
         if self.assumed == AssumedSign::Nothing && numbers.iter().any(is_open) {
-            self.count_sample(row, &sample());
+            self.count_sample(row, &numbers, &sample());
         }
         let mut signs = vec![None; row.record.len()];
         for number in &numbers {
@@ -110,20 +117,30 @@ impl DecimalSigns {
         Ok(signs)
     }
 
-    /// Reports the first decimal comma after numbers like `1.234` were stored as fractions.
+    /// Reports decimal commas after numbers like `1.234` were stored as fractions, and gives up that
+    /// assumption after several in a row.
     fn check_assumption(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>]) {
-        let contradicts = |number: &&RowNumber<'_>| {
-            number.hint == SeparatorHint::Decimal(Decimal::Comma)
-                && self.majority(number.column).is_none()
-        };
-        if self.assumed == AssumedSign::Point
-            && let Some(number) = numbers.iter().find(contradicts)
-        {
-            let what = "has a decimal comma, but earlier numbers like 1.234 were stored with a \
-                        decimal point, so check those rows";
-            row.warn(number, what);
-            row.table.pipe.state().counts.has_misread_numbers = true;
-            self.assumed = AssumedSign::Nothing;
+        if self.assumed != AssumedSign::Point {
+            return;
+        }
+        for number in numbers {
+            let Some(lead) = self.leads.get_mut(number.column).filter(|lead| **lead < 0) else {
+                continue;
+            };
+            if number.hint == SeparatorHint::PointInDoubt {
+                *lead = 0;
+                continue;
+            }
+            if *lead == -LEAD_MAX {
+                self.assumed = AssumedSign::Nothing;
+            }
+            let has_reported =
+                std::mem::replace(&mut row.table.pipe.state().counts.has_misread_numbers, true);
+            if !has_reported {
+                let what = "has a decimal comma, but numbers like 1.234 are stored with a decimal \
+                            point, so check those rows";
+                row.warn(number, what);
+            }
         }
     }
 
@@ -136,7 +153,10 @@ impl DecimalSigns {
         }
     }
 
-    fn count_sample(&mut self, row: SignedRow<'_>, sample: &[u8]) {
+    /// Counts the lines after the row, whose own `numbers` are counted already.
+    fn count_sample(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>], sample: &[u8]) {
+        let before = self.leads.clone();
+        let (mut clear, mut ambiguous) = (0, 0);
         let skipped = row.table.import.skipped();
         let lines = sample.split_inclusive(|byte| *byte == b'\n');
         for (line, number) in lines.zip(row.record.line + 1..) {
@@ -144,8 +164,20 @@ impl DecimalSigns {
                 && !skipped.has(number)
                 && let Some(record) = row.table.record(line, row.reading.separator)
             {
-                self.count(&SignedRow { record: &record, ..row }.numbers());
+                let numbers = SignedRow { record: &record, ..row }.numbers();
+                let is_clear =
+                    |number: &RowNumber<'_>| matches!(number.hint, SeparatorHint::Decimal(_));
+                clear += usize::from(numbers.iter().any(is_clear));
+                ambiguous += usize::from(!numbers.iter().all(is_clear));
+                self.count(&numbers);
             }
+        }
+        if clear == 1 && ambiguous > DECIDED_BY_ONE_MAX {
+            self.leads = before;
+        }
+        // An entry also records that the column has been sampled.
+        for number in numbers {
+            self.leads.entry(number.column.to_owned()).or_default();
         }
     }
 
