@@ -91,6 +91,8 @@ fn a_name_whose_first_call_needs_the_tables_of_the_cluster_means_the_cluster() {
     for call in [
         "sqlite3 b.db 'INSERT INTO t VALUES(1)'; sqlite3 b.db 'CREATE TABLE u(a)'",
         "sqlite3 b.db 'SELECT * FROM t' 2>/dev/null; sqlite3 b.db 'DELETE FROM t WHERE 0'",
+        "sqlite3 b.db 'CREATE TEMP TABLE t(a); DROP TABLE t; DELETE FROM t WHERE 0'",
+        "sqlite3 b.db 'ALTER TABLE t RENAME TO n; CREATE TABLE t AS SELECT * FROM n; DROP TABLE n'",
         "cd kept; sqlite3 a.db 'PRAGMA journal_mode=WAL; BEGIN; INSERT INTO T VALUES(1); COMMIT'",
         "cd $(mktemp -d); echo 'INSERT INTO main.t SELECT count(*) FROM u;' | sqlite3 a.db",
     ] {
@@ -134,7 +136,7 @@ fn a_file_from_mktemp_is_refused_and_does_not_count_as_the_first() {
         let script = format!("{making}; sqlite3 $f {RECREATE} || sqlite3 ~/a.db .tables");
         assert_ends(&server, &script, 0, "from mktemp");
     }
-    for sql in ["DELETE FROM t", "CREATE TEMP TABLE t(a); DELETE FROM main.t"] {
+    for sql in ["DELETE FROM t", "CREATE TEMP TABLE t(a); DELETE FROM MAIN.t"] {
         assert_ends(&server, &format!("sqlite3 $(mktemp) '{sql}'"), 2, "from mktemp");
     }
     let calculation = "sqlite3 $(mktemp) 'CREATE TEMP TABLE t(a); INSERT INTO t VALUES(1)'";

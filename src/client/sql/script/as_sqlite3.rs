@@ -150,7 +150,7 @@ impl ScriptRunner<'_> {
     }
 
     fn check_guessed_name(&mut self, statement: &InputStatement) -> Result<(), Failure> {
-        if self.guessed_name.as_ref().is_some_and(GuessedName::is_undecided) {
+        if self.guessed_name.as_ref().is_some_and(GuessedName::may_query) {
             self.send()?;
             // That may have shown an error earlier in the line.
             if self.skips_line && statement.is_joined {

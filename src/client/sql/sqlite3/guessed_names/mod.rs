@@ -12,8 +12,8 @@
 //!    for the cluster if that has the table, whereas `CREATE TABLE checks ...` is refused.
 //!    Statements that only read or use temporary tables decide nothing, and run with a warning.
 //! 3. Rule 2 can be wrong, for example if a script probes its scratch database for a table. With
-//!    such a name, each call that writes prints a warning, and `DROP TABLE` and `.restore` are
-//!    always refused.
+//!    such a name, each call that writes prints a warning, and a call whose first write is
+//!    `DROP TABLE` or `.restore` is refused. A later refusal would leave a migration half done.
 //! 4. With the first name, a call that drops or replaces data prints a warning.
 //!
 //! | file      | purpose                                               |
@@ -54,6 +54,7 @@ pub(in crate::client::sql) struct GuessedName {
     /// Set unless it is the script's first name.
     doubt: Option<Doubt>,
     has_warned: bool,
+    has_written: bool,
 }
 
 struct Doubt {
@@ -115,15 +116,20 @@ impl GuessedName {
                 "{name} is a local database, but this call goes to the cluster: {REMEDY}"
             ));
         }
-        Ok(Self { name: name.to_owned(), doubt, has_warned: is_local })
+        Ok(Self { name: name.to_owned(), doubt, has_warned: is_local, has_written: false })
     }
 
-    pub(in crate::client::sql) fn is_undecided(&self) -> bool {
+    /// Whether [`Self::check_statement`] may ask the session, so that all earlier statements must
+    /// have been sent.
+    pub(in crate::client::sql) fn may_query(&self) -> bool {
+        self.doubt.is_some() && !self.has_written
+    }
+
+    fn is_undecided(&self) -> bool {
         self.doubt.as_ref().is_some_and(|doubt| !doubt.is_accepted)
     }
 
-    /// Applies rules 2 to 4 to a statement that is about to run. While the name is undecided, all
-    /// earlier statements must have been sent.
+    /// Applies rules 2 to 4 to a statement that is about to run.
     pub(in crate::client::sql) fn check_statement(
         &mut self,
         statement: &InputStatement,
@@ -140,6 +146,9 @@ impl GuessedName {
             }
         }
         let drops_table = statement.class == StatementClass::Drop && has_word(statement, "TABLE");
+        if drops_table && self.may_query() && drops_temporary_table(statement, context)? {
+            return Ok(());
+        }
         if changes_database(statement) {
             self.check_write(drops_table)?;
         }
@@ -155,12 +164,13 @@ impl GuessedName {
         is_destructive: bool,
     ) -> Result<(), Failure> {
         match &self.doubt {
-            Some(doubt) if is_destructive || !doubt.is_accepted => {
+            Some(doubt) if is_destructive && !self.has_written || !doubt.is_accepted => {
                 return Err(doubt.refuse(&self.name));
             }
             Some(_) => self.warn_once("is taken for the cluster, so this call changes live data"),
             None => {}
         }
+        self.has_written = true;
         Ok(())
     }
 
@@ -260,14 +270,27 @@ fn table_missing_in_empty_database(statement: &InputStatement) -> Option<String>
 
 /// A temporary table hides that of the cluster, unless the name begins with `main.`.
 fn cluster_has_table(context: &mut DotContext<'_>, table: &str) -> Result<bool, Failure> {
-    let (name, filter) =
-        table.strip_prefix("main.").map_or((table, "1"), |name| (name, "schema = 'main'"));
+    let (name, filter) = match table.split_once('.') {
+        Some((schema, name)) if schema.eq_ignore_ascii_case("main") => (name, "schema = 'main'"),
+        _ => (table, "1"),
+    };
     let sql = format!(
         "SELECT count(*) FROM pragma_table_list({}) WHERE {filter}
          HAVING count(*) > 0 AND NOT max(schema = 'temp')",
         literal_of(name)
     );
     Ok(!context.texts(&sql)?.is_empty())
+}
+
+fn drops_temporary_table(
+    statement: &InputStatement,
+    context: &mut DotContext<'_>,
+) -> Result<bool, Failure> {
+    let names: Vec<_> = tokens(&statement.sql).filter_map(|token| token.name()).collect();
+    let [.., schema, table] = &names[..] else { return Ok(false) };
+    let sql =
+        format!("SELECT 1 FROM pragma_table_list({}) WHERE schema = 'temp'", literal_of(&**table));
+    Ok(!schema.eq_ignore_ascii_case("main") && !context.texts(&sql)?.is_empty())
 }
 
 /// Maintenance such as VACUUM does not count, because it changes no data.
