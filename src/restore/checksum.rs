@@ -59,7 +59,7 @@ impl RecordedChecksum {
             // A command may give the backup itself for every name, and may work only once.
             BackendKind::Command => None,
             BackendKind::Folder => Self::in_directory(backend, backup, &visible),
-            _ => SidecarFields::read(backend, backup, &visible)
+            BackendKind::Bucket => SidecarFields::read(backend, backup, &visible)
                 .map(|fields| Self { sha256: fields.sha256, place: backend.locate(&visible) }),
         }
     }

@@ -78,6 +78,17 @@ pub(crate) fn rehearse_limited(
     run(open_scratch(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
 }
 
+/// The first table that a statement would miss in an empty database, perhaps with its schema's name.
+pub(crate) fn missing_table(sql: &str) -> Option<String> {
+    let error = rusqlite::Connection::open_in_memory().ok()?.prepare(sql).err()?;
+    let (rusqlite::Error::SqliteFailure(_, Some(message))
+    | rusqlite::Error::SqlInputError { msg: message, .. }) = error
+    else {
+        return None;
+    };
+    message.strip_prefix("no such table: ").map(str::to_owned)
+}
+
 /// Leaves out most of the INSERTs that follow one for the same table.
 pub(crate) fn with_few_rows(source: &mut dyn Read, limit: LengthCheck) -> impl Read {
     let mut statements = Statements::new(source).with_limit(limit);

@@ -18,22 +18,12 @@ use rusqlite::{Connection, params_from_iter};
 use super::derived::DerivedColumn;
 use super::doubts::ROUNDING_MAX;
 use super::restore_tables::TableRestorePlanner;
+use super::script::SumDifference;
 use super::staging::staged;
 use crate::compare::schema::{Formula, WriteStatement, WriteVerb};
 use crate::compare::{self, DiffError, Purpose, rows};
 use crate::db::dump::literal::quote_name;
 use crate::db::untrusted::harden;
-
-/// Why a table that triggers keep differs from the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SumDifference {
-    /// The triggers account for all of it.
-    FromTriggers,
-    /// The triggers have fired, and other statements have changed the sums too.
-    AlsoChangedDirectly,
-    /// The rows that come back might count twice.
-    Unexplained,
-}
 
 /// What is compared in a table that triggers keep. Columns are quoted.
 struct KeptTable<'t> {

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use super::error::TableRestoreRefusal;
 use super::plan::RevertPlan;
-use super::restore_sums::SumDifference;
-use super::script::RevertOptions;
+use super::script::{RevertOptions, SumDifference};
 use crate::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 use crate::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::dump::RowStorage;

@@ -75,7 +75,18 @@ pub(crate) struct RevertOptions {
     pub(crate) rebuilds_indexes: bool,
     /// Not the user's choice: why a table that triggers keep differs from the file of a
     /// restore. Only the first plan can tell, because later ones read a patched file.
-    pub(crate) explained: BTreeMap<String, super::restore_sums::SumDifference>,
+    pub(crate) explained: BTreeMap<String, SumDifference>,
+}
+
+/// Why a table that triggers keep differs from the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SumDifference {
+    /// The triggers account for all of it.
+    FromTriggers,
+    /// The triggers have fired, and other statements have changed the sums too.
+    AlsoChangedDirectly,
+    /// The rows that come back might count twice.
+    Unexplained,
 }
 
 impl RevertOptions {

@@ -27,8 +27,6 @@ mod records;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rusqlite::Connection;
-
 pub(super) use self::records::InputUse;
 use self::records::{NameMeaning, NameRecords};
 use super::context::DotContext;
@@ -41,6 +39,7 @@ use crate::client::{inspect, terminal};
 use crate::db::class::{StatementClass, creates_temporary, statement as tokens};
 use crate::db::dump::literal::literal_of;
 use crate::db::pragmas::{Pragma, PragmaPolicy};
+use crate::db::rehearse;
 use crate::os::fs;
 use crate::os::script::CallingScript;
 use crate::util::advice::advice;
@@ -252,20 +251,13 @@ fn refusal(name: &str, reason: &str) -> Failure {
     Failure::usage(format!("{name} {reason}, so this call was stopped: {REMEDY}"))
 }
 
-/// Asks SQLite which table the statement needs. A `DROP TABLE` does not count, because scripts often
-/// begin with one and ignore its error.
+/// A `DROP TABLE` does not count, because scripts often begin with one and ignore its error.
 fn table_missing_in_empty_database(statement: &InputStatement) -> Option<String> {
     let class = statement.class;
     if class == StatementClass::Drop || !(class.is_read() || class.is_write()) {
         return None;
     }
-    let error = Connection::open_in_memory().ok()?.prepare(&statement.sql).err()?;
-    let (rusqlite::Error::SqliteFailure(_, Some(message))
-    | rusqlite::Error::SqlInputError { msg: message, .. }) = error
-    else {
-        return None;
-    };
-    message.strip_prefix("no such table: ").map(str::to_owned)
+    rehearse::missing_table(&statement.sql)
 }
 
 /// A temporary table hides that of the cluster, unless the name begins with `main.`.
