@@ -5,11 +5,11 @@ use crate::promises::terminal::enter;
 
 /// `rows` returns what an entrance has read, or its refusal.
 fn trial(rows: impl Fn(&Site) -> String) {
-    for (own, expected) in [(&[][..], "missed"), (&["bench"], "Choose a timeline")] {
+    for (own, expected) in [(&[][..], "missed"), (&["workshop"], "Choose a timeline")] {
         let site = Site::new("");
         site.take_over_beside_voter(&["missed"], own);
         let found = rows(&site);
-        assert!(found.contains(expected) && !found.contains("bench"), "{found}");
+        assert!(found.contains(expected) && !found.contains("workshop"), "{found}");
     }
 }
 
