@@ -276,7 +276,8 @@ fn stop_amid(statements: &Value) {
     for stop in 0..2 {
         let mut client = server.client();
         let body = statements.to_string();
-        let sent = client.send("POST", "/db/execute?db_timeout=16s", &[], Some(body.as_bytes()));
+        // This limit counts instructions. A fast machine must not reach it while the server stops.
+        let sent = client.send("POST", "/db/execute?db_timeout=1h", &[], Some(body.as_bytes()));
         sent.expect("it is sent");
         await_write(&server);
         if stop == 0 {
