@@ -43,7 +43,7 @@ impl TableRestorePlanner<'_> {
         checked.unwrap_or(SumDifference::Unexplained)
     }
 
-    /// Whether the schema versions leave no room for a table or trigger that was dropped and
+    /// Whether the schema versions rule out that a table or trigger was dropped and
     /// created again. That takes two increments, and each new object takes at least one.
     fn has_only_gained_objects(&self) -> Result<bool, DiffError> {
         let (live, file) = (&self.all.old, &self.all.new);
