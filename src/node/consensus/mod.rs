@@ -173,11 +173,18 @@ impl Consensus {
         }
     }
 
-    fn on_tick(&mut self) {
+    /// Passes on to the core what other threads have published: the synced part of the log, and a
+    /// takeover by another node. This runs before every event, so a node that reports a takeover
+    /// accepts no further entry, even though an idle leader sleeps through its ticks.
+    fn read_shared_state(&mut self) {
         self.core.saved(self.shared.writer.saved());
         if self.shared.successor.get().is_some() {
             self.core.set_removed(true);
         }
+    }
+
+    fn on_tick(&mut self) {
+        self.read_shared_state();
         self.step_down_if_unfit();
         self.core.tick();
         self.watch_clock();
@@ -197,7 +204,7 @@ impl Consensus {
 
     fn step(&mut self, event: ConsensusEvent) {
         self.wake_for(&event);
-        self.core.saved(self.shared.writer.saved());
+        self.read_shared_state();
         if matches!(event, ConsensusEvent::Propose(_) | ConsensusEvent::ProposeAsIs(_)) {
             self.watch_clock();
         }

@@ -396,6 +396,21 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_accepts_no_write_between_a_takeover_and_its_next_tick() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut consensus, orders) = leader(folder.path());
+        consensus.process_ready();
+        let (answer, last) = (propose(&mut consensus), consensus.core.last());
+        let successor = serde_json::json!({
+            "node": "z", "address": "z:4002", "since": 3, "histories": [], "is_rival": false,
+        });
+        consensus.shared.supersede(serde_json::from_value(successor).unwrap());
+        log_sql(&mut consensus, &orders);
+        assert_eq!(consensus.core.last(), last);
+        assert_eq!(answer.try_recv().unwrap().err(), Some(ProposeError::NotLeader));
+    }
+
+    #[test]
     fn what_a_full_disk_takes_back_is_refused_and_no_longer_counted() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, orders) = leader(folder.path());
