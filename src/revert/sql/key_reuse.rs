@@ -2,7 +2,10 @@
 //!
 //! Two states cannot tell a changed row from a new row that has taken a deleted one's key. Such a
 //! row must not be merged with the old one, nor get its children. And a parent that comes back must
-//! find no newer children.
+//! not adopt the children of a newer row that has had its key meanwhile.
+//!
+//! The history decides whether a key was reused. Rows are compared only for the keys that it does
+//! not clear, and in a restore from a file, which has no history.
 
 use std::io::{self, Write};
 
@@ -10,7 +13,7 @@ use rusqlite::Statement;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::error::REUSED;
-use super::later_rows::is_primary_key;
+use super::later_rows::{ReusedKeys, is_primary_key};
 use super::later_writes::KeyReuse;
 use super::orphan_scope::count_stored;
 use super::reverted_entry::Assumption;
@@ -18,7 +21,7 @@ use super::rows::{TableScript, exists, is_same};
 use super::script::RevertScript;
 use super::staging::{InsertBatch, StagingTable, TableShape, copy_rows, listed, staged, values};
 use super::suspects::RowVersion;
-use crate::compare::schema::{FileSchema, ForeignKey, KeyPart, TableMigration};
+use crate::compare::schema::{FileSchema, ForeignKey, KeyPart, SchemaObject, TableMigration};
 use crate::compare::{DiffError, Purpose, rows};
 use crate::db::dump::literal::{literal_of, quote_name};
 
@@ -154,8 +157,8 @@ impl RevertScript<'_> {
         Ok(())
     }
 
-    /// The children stay. Each whose parent comes back must be as it was. The tables must have been
-    /// written by then.
+    /// The children stay. Each whose parent comes back must be as it was, unless no newer parent
+    /// has had that key. The tables must have been written by then.
     pub(super) fn refuse_new_children(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
             let counts = self.preview.counts(&foreign_key.parent);
@@ -288,13 +291,16 @@ impl RevertScript<'_> {
         name: &str,
         out: &mut dyn Write,
     ) -> Result<(), DiffError> {
-        let (ForeignKey { from, parent, to }, (wanted, seen)) =
-            (foreign_key, (self.wanted, self.seen));
+        let (ForeignKey { parent, to, .. }, wanted, seen) = (foreign_key, self.wanted, self.seen);
         let overwrites = self.preview.purpose == Purpose::Restore;
         let has_keys = seen.has(parent, to);
         if !wanted.has(parent, to)
             || !has_keys && !overwrites && seen.find("table", parent).is_some()
         {
+            return Ok(());
+        }
+        let borrowed = self.borrowed_parent_keys(foreign_key);
+        if borrowed.as_ref().is_some_and(ReusedKeys::is_empty) {
             return Ok(());
         }
         let comparable = Self::comparable([wanted, seen], foreign_key)?;
@@ -306,7 +312,6 @@ impl RevertScript<'_> {
         let mut lookup =
             (has_keys && !is_blind).then(|| lookup(seen, foreign_key, &compared)).transpose()?;
         let shared = self.child_columns(child, foreign_key)?;
-        let table = quote_name(child);
         let query = self.select_parents_with_children(child, foreign_key, &compared, &shared);
         let (names, key) = (staged("", shared.len()), staged("", to.len()));
         let (all, key) = (names.join(","), key.join(","));
@@ -331,23 +336,34 @@ impl RevertScript<'_> {
             }
         }
         batches.into_iter().try_for_each(|batch| batch.finish(out))?;
+        if let Some(borrowed) = borrowed {
+            let own = staged(&format!("{name}_keys."), to.len());
+            let is_borrowed = borrowed.write(&format!("{name}_borrowed"), &own, out)?;
+            writeln!(out, "DELETE FROM {name}_keys WHERE {is_borrowed} ISNULL;")?;
+        }
         let why = conflict_message(child, if is_blind { UNKNOWN } else { RETURNS });
-        let why = literal_of(why.as_str());
-        writeln!(
-            out,
-            "WITH quorlite_newer({all}) AS (SELECT {} FROM main.{table} c
-               WHERE ({}) IN {name}_keys EXCEPT SELECT * FROM {name})
-             INSERT OR IGNORE INTO quorlite_conflicts SELECT {},{},{why} FROM quorlite_newer;",
-            qualified("c", &shared),
-            qualified("c", from),
-            literal_of(parent.as_str()),
-            listed(&names[..to.len()]),
-        )?;
-        let found = format!(
-            "SELECT label,why FROM quorlite_conflicts WHERE why={why} AND name={}",
-            literal_of(parent.as_str())
-        );
-        Ok(RowVersion::Old.suspect((parent, to), &found, out)?)
+        Ok(refuse_changed_children((child, foreign_key, &shared), name, &why, out)?)
+    }
+
+    /// The parent keys that come back, and that a newer row has had and lost since the entry. A row
+    /// that still has such a key conflicts by itself. `None` if the history cannot tell.
+    fn borrowed_parent_keys(&self, foreign_key: &ForeignKey) -> Option<ReusedKeys> {
+        let (entry, ForeignKey { parent, to, .. }) = (self.entry?, foreign_key);
+        let table = self.seen.find("table", parent).or(self.wanted.find("table", parent))?;
+        // Only the triggers that existed at the time of the entry are asked below.
+        let is_new = |trigger: &SchemaObject| {
+            self.seen.find("trigger", &trigger.name).is_none_or(|old| old.sql != trigger.sql)
+        };
+        if self.live.triggers_writing_to(&table.owner).any(|trigger| is_new(trigger.object)) {
+            return None;
+        }
+        let keys = entry.borrowed_keys(self.seen, table, to)?;
+        entry.assumed.borrow_mut().push(Assumption::Borrowed {
+            table: table.clone(),
+            key: to.clone(),
+            keys: keys.clone(),
+        });
+        Some(keys)
     }
 
     /// The columns of the foreign key, then those that the result and the wanted state share.
@@ -380,6 +396,33 @@ impl RevertScript<'_> {
         let may_differ = self.wanted.changed.condition(&foreign_key.parent, "p.");
         format!("SELECT {list} FROM {tables} WHERE {may_differ}")
     }
+}
+
+/// Records a conflict for each parent in the table `{name}_keys` that has a live child which the
+/// table `name` lacks. The children are compared in `columns`, which begin with the foreign key.
+fn refuse_changed_children(
+    (child, foreign_key, columns): (&str, &ForeignKey, &[String]),
+    name: &str,
+    why: &str,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let ForeignKey { from, parent, to } = foreign_key;
+    let (names, why) = (staged("", columns.len()), literal_of(why));
+    let parent_name = literal_of(parent.as_str());
+    writeln!(
+        out,
+        "WITH quorlite_newer({}) AS (SELECT {} FROM main.{} c
+           WHERE ({}) IN {name}_keys EXCEPT SELECT * FROM {name})
+         INSERT OR IGNORE INTO quorlite_conflicts SELECT {parent_name},{},{why} FROM quorlite_newer;",
+        names.join(","),
+        qualified("c", columns),
+        quote_name(child),
+        qualified("c", from),
+        listed(&names[..to.len()]),
+    )?;
+    let found =
+        format!("SELECT label,why FROM quorlite_conflicts WHERE why={why} AND name={parent_name}");
+    RowVersion::Old.suspect((parent, to), &found, out)
 }
 
 fn qualified(alias: &str, columns: &[String]) -> String {

@@ -21,11 +21,11 @@ use crate::compare::changed_rows::{Presence, RowFinder, RowKey, TableRows};
 use crate::compare::schema::{FileSchema, TableInfo};
 use crate::db::class::StatementClass;
 use crate::db::dump::literal::literal_of;
-use crate::db::lexer;
 use crate::db::past::{LocalPast, PastKind, PastStep};
 use crate::db::splitter::Splitter;
 use crate::db::state_pages::StatePages;
 use crate::db::virtual_file::VirtualDatabase;
+use crate::db::{lexer, part};
 use crate::memory;
 
 /// Memory for the rows of one table that came or went, which is enough for about 250,000.
@@ -33,6 +33,12 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// What such a row takes in a map, without the values of its key.
 const ROW_BYTES: usize = 64;
+
+/// The length of [`TableHistory::losses`], which then takes 256 KB.
+const LOSSES_MAX: usize = 16_384;
+
+/// The states that are opened to look up the keys of deleted rows. Each takes about a millisecond.
+const STATES_MAX: usize = 1000;
 
 /// What the entries after one state have done to rows. A table is read when it is asked for.
 ///
@@ -58,6 +64,10 @@ struct TableHistory {
     bytes: usize,
     has_updates: bool,
     has_other_triggers: bool,
+    /// If the key is not the row id: each entry with a row id that it has freed or may have replaced.
+    losses: Vec<(u64, i64)>,
+    /// Whether a row may have come and gone unrecorded: within one entry, or beyond [`LOSSES_MAX`].
+    may_hide_rows: bool,
 }
 
 #[derive(Default)]
@@ -124,6 +134,31 @@ pub(super) fn is_primary_key(schema: &FileSchema, table: &str, columns: &[String
         .is_ok_and(|key| key.concat().eq_ignore_ascii_case(&columns.concat()))
 }
 
+#[expect(clippy::unnecessary_wraps, reason = "rusqlite expects this signature")]
+fn literals(row: &rusqlite::Row<'_>) -> rusqlite::Result<Vec<String>> {
+    Ok(values(row).into_iter().map(literal_of).collect())
+}
+
+/// Whether one entry may have given a key to a row, used it, and taken it away again. That needs
+/// several statements or a trigger.
+/// `has_feeders` says whether any trigger writes to the table.
+fn may_borrow_key(
+    changes: &[LoggedStatement],
+    schema: &FileSchema,
+    (name, key): (&str, &[String]),
+    has_feeders: bool,
+) -> bool {
+    // The script of a revert or a restore writes only the rows that remain.
+    if changes.iter().all(|change| part::is_own_script(&change.sql)) {
+        return false;
+    }
+    let writes = LaterWrites::of_entry(changes);
+    let reuse = |table| writes.reuse(table, key, &[schema]);
+    let statements = || changes.iter().flat_map(|change| Splitter::pieces(&change.sql)).count();
+    (has_feeders || !writes.is_whole || writes.has_written(name) && statements() > 1)
+        && schema.find("table", name).map(reuse) != Some(KeyReuse::None)
+}
+
 pub(super) fn open_state(pages: Arc<dyn StatePages>) -> Option<FileSchema> {
     compare::open(VirtualDatabase::read_only(pages).path()).ok()
 }
@@ -154,6 +189,63 @@ impl LaterRows {
             }
             self.reused(table, history, filter)
         })
+    }
+
+    /// The keys that a newer row has had and lost again, among those that the state `then` lacks
+    /// and the state attached to it as `other` has.
+    pub(super) fn borrowed_keys(&self, then: &FileSchema, name: &str) -> Option<ReusedKeys> {
+        self.ask(then, name, |table, history| {
+            if table.key.is_empty() || history.has_other_triggers || history.may_hide_rows {
+                return None;
+            }
+            let key = table.key.iter().map(|part| format!("{}{}", part.column, part.collate));
+            let (key, name) = (key.collect::<Vec<_>>().join(","), &table.name);
+            let mut borrowed = ReusedKeys::default();
+            for lost in self.lost_keys(table, history, &key)? {
+                let has_key = format!("({key})=({})", lost.join(","));
+                let sql = format!(
+                    "SELECT {key} FROM other.{name}
+                     WHERE {has_key} AND NOT EXISTS(SELECT 1 FROM main.{name} WHERE {has_key})"
+                );
+                let old = table.connection.query_row(&sql, [], literals).optional().ok()?;
+                borrowed.0.extend(old.map(|old| (old, true)));
+            }
+            Some(borrowed)
+        })
+    }
+
+    /// The values of `key` that newer rows have lost, or may have lost, as SQL literals.
+    fn lost_keys(
+        &self,
+        table: &TableInfo<'_>,
+        history: &TableHistory,
+        key: &str,
+    ) -> Option<BTreeSet<Vec<String>>> {
+        let mut keys = BTreeSet::new();
+        for (row, fate) in &history.rows {
+            if !fate.is_taken || !(fate.is_freed || fate.may_be_replaced) {
+                continue;
+            }
+            match row {
+                RowKey::Rowid(id) if table.is_numbered => keys.insert(vec![id.to_string()]),
+                RowKey::Rowid(_) => continue,
+                RowKey::Primary(literals) => keys.insert(literals.clone()),
+            };
+        }
+        // A row id does not show the key, but the state before the entry does.
+        let is_newer = |(_, id): &&(u64, i64)| {
+            history.rows.get(&RowKey::Rowid(*id)).is_some_and(|fate| fate.is_taken)
+        };
+        let losses: Vec<_> = history.losses.iter().filter(is_newer).collect();
+        for (number, rows) in losses.chunk_by(|one, other| one.0 == other.0).enumerate() {
+            let past = self.past.as_ref().filter(|_| number < STATES_MAX)?;
+            let before = open_state(past.state(rows[0].0 - 1).ok()?)?;
+            let sql = format!("SELECT {key} FROM main.{} WHERE {}=?", table.name, table.rowid?);
+            for (_, id) in rows {
+                keys.insert(before.connection.query_row(&sql, [id], literals).ok()?);
+            }
+        }
+        Some(keys)
     }
 
     /// Reads the entries that are new since the last question about this table.
@@ -193,9 +285,6 @@ impl LaterRows {
         let has_passing = history.rows.values().any(|fate| fate.is_taken && fate.is_freed);
         let mut reused = ReusedKeys::default();
         for (row, fate) in &history.rows {
-            let literals = |row: &rusqlite::Row<'_>| -> rusqlite::Result<Vec<String>> {
-                Ok(values(row).into_iter().map(literal_of).collect())
-            };
             let old = match row {
                 RowKey::Rowid(_) if table.rowid.is_none() && !table.is_numbered => return None,
                 RowKey::Rowid(id) => by_id.query_row([id], literals),
@@ -228,6 +317,7 @@ impl TableHistory {
     ) -> Option<()> {
         let (mut finder, mut schema) = (RowFinder::default(), open_state(past.state(up_to).ok()?)?);
         let key: Vec<_> = table.key.iter().map(|part| part.column.clone()).collect();
+        let has_feeders = schema.triggers_writing_to(name).next().is_some();
         for step in past.walk(self.up_to, up_to).ok()? {
             let PastStep { entry, pages, before, after } = step.ok()?;
             if matches!(entry.kind, PastKind::Unchanged)
@@ -242,7 +332,10 @@ impl TableHistory {
                 let [old, new] = [&schema, &newer].map(|it| it.triggers().map(|it| &it.object.sql));
                 self.has_other_triggers |= !old.eq(new);
             }
-            let effect = || EntryEffect::of(&entry.requests().concat(), &schema, name, &key);
+            let changes = entry.requests().concat();
+            self.may_hide_rows =
+                self.may_hide_rows || may_borrow_key(&changes, &schema, (name, &key), has_feeders);
+            let effect = || EntryEffect::of(&changes, &schema, name, &key);
             let TableRows::Only(rows) = changed.of(name) else {
                 match effect() {
                     EntryEffect::AddsColumns => continue,
@@ -254,7 +347,7 @@ impl TableHistory {
             let has_updates = rows.iter().any(|row| matches!(row.presence, Presence::Both));
             let may_replace = has_updates
                 && effect() == EntryEffect::MayReplace
-                && !self.is_revert_within(&entry.requests().concat());
+                && !self.is_revert_within(&changes);
             self.has_updates |= has_updates;
             for row in rows {
                 match row.presence {
@@ -264,7 +357,14 @@ impl TableHistory {
                         let fate = self.fate(&row.key)?;
                         (fate.is_taken, fate.may_be_replaced) = (true, true);
                     }
-                    Presence::Both => {}
+                    Presence::Both => continue,
+                }
+                if let RowKey::Rowid(id) = row.key
+                    && !table.is_numbered
+                    && !matches!(row.presence, Presence::First)
+                {
+                    self.may_hide_rows |= self.losses.len() == LOSSES_MAX;
+                    self.losses.extend((!self.may_hide_rows).then_some((entry.id.index, id)));
                 }
             }
         }

@@ -36,6 +36,7 @@ pub(super) enum Assumption {
     Keys { table: SchemaObject, key: Vec<String>, reuse: KeyReuse },
     Reused { table: String, keys: ReusedKeys },
     ReusedParents { table: String, keys: ReusedKeys },
+    Borrowed { table: SchemaObject, key: Vec<String>, keys: ReusedKeys },
     SameRows { table: String },
     Traced { table: String },
 }
@@ -63,9 +64,27 @@ impl RevertedEntry {
             Assumption::ReusedParents { table, keys } => {
                 self.rows.reused_keys(seen, table, "1").as_ref() == Some(keys)
             }
+            Assumption::Borrowed { table, key, keys } => {
+                self.borrowed_keys(seen, table, key).as_ref() == Some(keys)
+            }
             Assumption::SameRows { table } => self.rows.has_same_rows(seen, table),
             Assumption::Traced { table } => self.hidden.traced.contains(table),
         }
+    }
+
+    /// The values of the quoted columns `key` that the entry has freed, and that a newer row has
+    /// had and lost again. `None` if the history cannot tell.
+    pub(super) fn borrowed_keys(
+        &self,
+        seen: &FileSchema,
+        table: &SchemaObject,
+        key: &[String],
+    ) -> Option<ReusedKeys> {
+        if self.later.reuse(table, key, &[seen]) == KeyReuse::None {
+            return Some(ReusedKeys::default());
+        }
+        is_primary_key(seen, &table.name, key)
+            .then(|| self.rows.borrowed_keys(seen, &table.name))?
     }
 
     /// Judges by the statements alone, not by triggers. `column` and those of `key` are quoted.

@@ -126,6 +126,36 @@ fn a_child_that_is_older_than_the_newer_parent_stays_with_the_old_one() {
 }
 
 #[test]
+fn a_deleted_parent_comes_back_to_edited_children_unless_its_key_was_used_again() {
+    let server = Options::default().start();
+    let (mistake, edit) = ("DELETE FROM p WHERE id = 2", "UPDATE t SET n = 7 WHERE id = 2");
+    let (child, refusal) = ("INSERT INTO t VALUES(4, 2, 40)", "p, row ");
+    let [other, same] = [9, 2].map(|id| {
+        [format!("INSERT INTO p VALUES({id}, 'c')"), "DELETE FROM p WHERE name = 'c'".to_owned()]
+    });
+    let in_one_entry = format!("{}; {child}; {}", same[0], same[1]);
+    let moved = ["UPDATE p SET id = 2 WHERE id = 1", child, "UPDATE p SET id = 1 WHERE id = 2"];
+    let without_rowid = START.replace("name);", "name) WITHOUT ROWID;");
+    for start in [START, &without_rowid, &START.replace("INTEGER", "TEXT")] {
+        for (later, refusal) in [
+            (&[edit][..], ""),
+            (&[child], ""),
+            (&[&other[0], edit, &other[1], child], ""),
+            (&[edit, "REPLACE INTO p VALUES(1, 'x')"], ""),
+            (&[&same[0], child, &same[1]], refusal),
+            (&[&in_one_entry], refusal),
+            (&moved, refusal),
+        ] {
+            run(&server, &["revert", &play(&server, start, mistake, later)], refusal);
+            if refusal.is_empty() {
+                assert_as_without_mistake(&server, start, later);
+                assert_eq!(server.value("SELECT name FROM p WHERE id = 2"), "b");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_deleted_row_does_not_bring_a_reverted_value_back_unasked() {
     let server = Options::default().start();
     let mistake = play(&server, START, ZERO, &[DELETE]);
