@@ -22,6 +22,7 @@
 //! | `state_pages` | one state of a database, as its pages |
 //! | `virtual_file/` | shows such a state to SQLite under a path |
 //! | `temporary_vfs` | gives SQLite's temporary files checksums |
+//! | `clock_reads` | finds out whether SQL reads the clock |
 //! | `sql/` | SQL as text: tokens, what statements do, the pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `running/` | the list of running work, and how it is killed |
@@ -56,6 +57,7 @@
 mod cache;
 pub mod capture;
 mod check;
+pub(crate) mod clock_reads;
 mod export;
 mod files;
 #[cfg(any(test, fuzzing))]

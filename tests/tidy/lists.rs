@@ -196,6 +196,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/cache/file.rs",
     "db/cache/slots.rs",
     "db/capture/hooks.rs",
+    "db/clock_reads.rs",
     "db/files/mapping.rs",
     "db/files/resident.rs",
     "db/locks/virtual_table.rs",

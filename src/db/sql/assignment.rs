@@ -4,13 +4,11 @@
 //! this classification to tell them from other values.
 
 use super::tokens::{is_any, name_of, qualifier_of, top_level};
+use crate::db::clock_reads;
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The names under which a trigger reads the row that has fired it.
 const TRIGGER_ROWS: [&str; 2] = ["new", "old"];
-
-/// The words that read the time. The literal `'now'` does too.
-const CLOCK_WORDS: [&str; 4] = ["CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "unixepoch"];
 
 /// Operators that bind less tightly than `+`.
 const LOW_PRECEDENCE_WORDS: [&str; 9] =
@@ -83,7 +81,7 @@ impl Assignment<'_, '_> {
         if self.reads_column(value, scope) {
             return Formula::OldValue;
         }
-        if reads_clock(value) && !reads_trigger_row && !has_query {
+        if !reads_trigger_row && !has_query && clock_reads::is_read_by(value) {
             return Formula::Clock;
         }
         if filter_reads_column || (condition_reads_column && !scope.is_on_target) {
@@ -191,10 +189,6 @@ fn has_any(tokens: &[Token<'_>], words: &[&str]) -> bool {
     tokens.iter().any(|token| is_any(token, words))
 }
 
-fn reads_clock(value: &[Token<'_>]) -> bool {
-    has_any(value, &CLOCK_WORDS) || value.iter().any(|it| it.text.eq_ignore_ascii_case("'now'"))
-}
-
 /// The rest of a value that begins with a column and `+` or `-`, or that ends with `+` and that
 /// column. The column may stand in `coalesce(column, 0)`.
 fn addends<'t, 'e>(
@@ -300,6 +294,7 @@ mod tests {
                 "a = datetime('NOW'), b = CURRENT_TIMESTAMP, (c, d) = (d, 1)",
                 &[Clock, Clock, Input, OldValue],
             ),
+            ("a = datetime(), b = unixepoch(c), c = 'now'", &[Clock, Input, Input]),
         ] {
             let sql = format!("WITH w AS (SELECT 1) UPDATE OR IGNORE main.t SET {set}");
             let found: Vec<_> =

@@ -12,6 +12,7 @@ use std::sync::Once;
 use rusqlite::ffi;
 
 use super::registry::{PREFIX, VirtualState};
+use crate::db::clock_reads;
 use crate::db::run::vfs;
 use crate::db::write::draft;
 
@@ -28,6 +29,7 @@ pub(super) fn name() -> Cow<'static, str> {
         (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
         ours.xOpen = Some(open);
         ours.xDelete = Some(remove);
+        ours.xCurrentTimeInt64 = Some(clock_reads::current_time);
         // SAFETY: the structure is never freed. Registering only links a list.
         unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) };
     });

@@ -177,6 +177,34 @@ fn a_subquery_that_the_entry_has_misled_is_named() {
 }
 
 #[test]
+fn a_subquery_runs_again_only_if_it_does_not_read_the_clock() {
+    let server = Options::default().start();
+    for (date, refusal) in [("date('2020-01-01')", ""), ("date()", "JOIN p")] {
+        let later = BY_NAME.replace("'a'", &format!("'a' AND {date} > '2000'"));
+        run(&server, &["revert", &play(&server, START, ZERO, &[&later])], refusal);
+        if refusal.is_empty() {
+            assert_as_without_mistake(&server, START, &[&later]);
+        }
+    }
+}
+
+#[test]
+fn a_trigger_that_stores_the_time_does_not_make_a_later_addition_doubtful() {
+    let server = Options::default().start();
+    for time in ["CURRENT_TIMESTAMP", "datetime()", "julianday()", "strftime('%s')"] {
+        let start = format!(
+            "{START}; ALTER TABLE t ADD updated_at;
+             CREATE TRIGGER touch AFTER UPDATE ON t
+             BEGIN UPDATE t SET updated_at = {time} WHERE id = new.id; END"
+        );
+        // Without an option, it succeeds only if no statement needs repeating.
+        run(&server, &["revert", &play(&server, &start, ZERO, &[ADD])], "");
+        assert_as_without_mistake(&server, &start, &[ADD]);
+        assert_eq!(server.value("SELECT group_concat(id) FROM t WHERE updated_at NOTNULL"), "3");
+    }
+}
+
+#[test]
 fn a_long_request_counts_only_if_it_may_concern_the_rows() {
     let server = Options::default().start();
     let long = format!("INSERT INTO p(name) VALUES('{}')", "x".repeat(70_000));

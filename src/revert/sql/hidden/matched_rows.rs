@@ -18,6 +18,7 @@ use crate::compare::schema::{FileSchema, WriteStatement, name_of, top_level};
 use crate::compare::{self, Comparison};
 use crate::db::bind::Bindings;
 use crate::db::class::StatementClass;
+use crate::db::clock_reads;
 use crate::db::dump::literal::literal_of;
 use crate::db::lexer::{Token, Tokens};
 use crate::db::past::LocalPast;
@@ -33,13 +34,8 @@ const BYTES_MAX: usize = 1 << 20;
 /// A query ends after this many of SQLite's instructions, which take about a second.
 const INSTRUCTIONS_MAX: i32 = 50_000_000;
 
-/// These read the clock, or columns without their names, or depend on the order of rows.
-const UNREPEATABLE: [&str; 5] =
-    ["current_date", "current_time", "current_timestamp", "natural", "limit"];
-
-/// Functions that may read the clock.
-const TIME_FUNCTIONS: [&str; 7] =
-    ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"];
+/// These read columns without their names, or depend on the order of rows.
+const UNREPEATABLE: [&str; 2] = ["natural", "limit"];
 
 /// The answers so far, by entry and statement. A revert reads the history three times.
 #[derive(Default)]
@@ -103,9 +99,14 @@ impl FilteredWrite<'_> {
             "SELECT {key} FROM {} WHERE (0 IN ({variables}) OR 1) AND ({filter}\n)",
             shape.name
         );
-        let keys = self.keys(&state, &query)?;
+        // The time has moved on since the statement ran.
+        let keys_of = |query: &str| {
+            let (keys, has_read_clock) = clock_reads::observe(|| self.keys(&state, query));
+            keys.filter(|_| !has_read_clock)
+        };
+        let keys = keys_of(&query)?;
         let is_independent =
-            without_entry.is_empty() || self.keys(&state, &(without_entry + &query))? == keys;
+            without_entry.is_empty() || keys_of(&(without_entry + &query))? == keys;
         (is_independent && keys.len() as u64 == count && count > 0)
             .then(|| format!("{head} WHERE ({key}) IN (VALUES{})", Vec::from_iter(keys).join(",")))
     }
@@ -206,16 +207,14 @@ impl FilteredWrite<'_> {
     }
 }
 
-/// Whether the result of a filter depends only on the columns that it names.
+/// Whether the result of a filter depends only on the columns that it names, and on the clock.
 fn is_repeatable(filter: &[Token<'_>]) -> bool {
     let is_any = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
     let reads_more = |pair: &[Token<'_>]| {
         let begins_column = is_any(&pair[0], &["SELECT", "DISTINCT", "ALL"])
             || pair[0].is_sign(".")
             || pair[0].is_sign(",");
-        is_any(&pair[0], &TIME_FUNCTIONS) && pair[1].is_sign("(")
-            || pair[0].is_word("IN") && !pair[1].is_sign("(")
-            || begins_column && pair[1].is_sign("*")
+        pair[0].is_word("IN") && !pair[1].is_sign("(") || begins_column && pair[1].is_sign("*")
     };
     !filter.iter().any(|token| is_volatile(token) || is_any(token, &UNREPEATABLE))
         && !filter.windows(2).any(reads_more)
