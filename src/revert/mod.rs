@@ -31,7 +31,7 @@ pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
 pub(crate) use report::{RevertFields, RevertReport, RevertStep, SameRowsAnswer, SameRowsRequest};
 pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
-    DoubtCounts, NewId, ReusedParents, RevertDoubts, RevertError, RevertOptions, RevertPlan,
-    RevertTarget, list_statements, tables_with_same_rows,
+    DoubtCounts, NewId, Remedy, ReusedParents, RevertDoubts, RevertError, RevertOptions,
+    RevertPlan, RevertTarget, list_statements, tables_with_same_rows,
 };
 pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

@@ -53,6 +53,17 @@ impl RevertRehearsal {
         Ok(tried)
     }
 
+    /// Rehearses a plan that has been made again.
+    pub(super) fn prepare_and_run<H: RevertHost>(
+        &mut self,
+        plan: &mut RevertPlan,
+        source: &mut RevertSource,
+        host: &mut H,
+    ) -> HostResult<Result<(), RevertError>, H> {
+        self.prepare(plan, source, host)?;
+        self.run(plan, source, host)
+    }
+
     pub(super) fn knows(&self, entry: Option<u64>) -> bool {
         entry.is_some() && entry == self.known
     }

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::refusal::{RefusalKind, RevertRefusal};
-use super::sql::{DoubtCounts, NewId, ReusedParents, RevertError, RevertTarget, TAKEN_BACK};
+use super::sql::{
+    DoubtCounts, NewId, Remedy, ReusedParents, RevertError, RevertTarget, TAKEN_BACK,
+};
 use crate::compare::Difference;
 use crate::compare::report::DiffReport;
 use crate::restore::Point;
@@ -29,8 +31,10 @@ pub(crate) struct RevertReport {
     /// A checksum of the preview. A revert that is given it does just that, or nothing.
     pub(crate) shown: String,
     pub(crate) is_reverted: bool,
-    /// Set if `--conflicts` is given, or would help.
+    /// Set if `--conflicts` is given, or would be accepted.
     pub(crate) doubts: Option<DoubtCounts>,
+    /// Set if `--conflicts` would revert nothing.
+    pub(crate) remedy: Option<Remedy>,
     /// Whether another write has outdated the script.
     pub(crate) is_outdated: bool,
     /// The earlier revert whose file of conflicts is only written again.
@@ -104,7 +108,7 @@ impl RevertReport {
 
     /// Whether `--conflicts` is the way out of its refusal.
     pub(crate) fn offers_conflicts(&self) -> bool {
-        !self.is_reverted && (self.doubts.is_some() || self.is_outdated)
+        !self.is_reverted && self.remedy.is_none() && (self.doubts.is_some() || self.is_outdated)
     }
 
     pub(crate) fn refuse(&mut self, refusal: &RevertRefusal) {

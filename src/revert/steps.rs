@@ -7,7 +7,9 @@ use super::rehearsal::RevertRehearsal;
 use super::report::RevertReport;
 use super::requests::RevertedRequests;
 use super::source::{HostResult, RevertHost, RevertSource};
-use super::sql::{RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget};
+use super::sql::{
+    RemedySearch, RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget,
+};
 use crate::command::history::LoggedStatement;
 use crate::compare::report as differences;
 use crate::db::virtual_file::ScratchCopy;
@@ -147,7 +149,8 @@ impl PlannedRevert {
         Ok(())
     }
 
-    /// Finds the rows in doubt. Without `--conflicts`, it only counts them for the refusal.
+    /// Finds the rows in doubt. Without `--conflicts`, it only counts them for the refusal, and looks
+    /// for another remedy if that option would revert nothing.
     fn settle<H: RevertHost>(
         &mut self,
         why: RevertError,
@@ -159,20 +162,23 @@ impl PlannedRevert {
         if !plan.can_settle(&why) {
             return Err(why.into());
         }
-        let settled = doubts.settle(plan, &why, |plan| {
-            rehearsal.prepare(plan, source, host)?;
-            rehearsal.run(plan, source, host)
-        });
+        let search = RemedySearch::new(plan, &why);
+        let settled =
+            doubts.settle(plan, &why, |plan| rehearsal.prepare_and_run(plan, source, host));
         source.check_reads()?;
         let counts = settled.and_then(|()| Ok(doubts.counts(plan)?));
         // A conflict of definitions alone leaves nothing to do.
         report.doubts =
             counts.as_ref().ok().copied().filter(|it| it.in_doubt > 0 || !plan.is_empty());
-        if plan.writes_conflicts() && counts.map(|_| report.doubts.is_some())? {
-            Ok(())
-        } else {
-            Err(why.into())
+        if plan.writes_conflicts() {
+            return if counts.map(|_| report.doubts.is_some())? { Ok(()) } else { Err(why.into()) };
         }
+        if report.doubts.is_some() && plan.is_empty() {
+            report.remedy = Some(search.finish(plan, |plan| {
+                matches!(rehearsal.prepare_and_run(plan, source, host), Ok(Ok(())))
+            }));
+        }
+        Err(why.into())
     }
 
     /// Runs the script, unless it no longer fits what was written during the rehearsal or a

@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use serde_json::json;
 
 use super::program::{RunOutput, quorlite};
+use crate::promises::terminal::enter;
 use crate::support::server::{Options, Server};
 
 const SHOP: &str = "DROP TABLE IF EXISTS o; DROP TABLE IF EXISTS c; DROP TABLE IF EXISTS log;
@@ -117,7 +118,8 @@ fn the_proved_rows_come_back_with_their_share_of_each_sum() {
             "{later}: {refused:?}"
         );
         assert!(!refused.stderr.contains("--same-rows"), "{refused:?}");
-        assert_eq!(refused.stderr.matches("quorlite revert").count(), 1, "{refused:?}");
+        let offers = refused.stderr.matches("quorlite revert").count();
+        assert_eq!(offers, usize::from(wrong != *state), "{refused:?}");
         assert_eq!(server.value(STATE), wrong);
         run(&server, &["revert", &entry, "--conflicts", &file]).expect();
         assert_eq!(
@@ -126,6 +128,36 @@ fn the_proved_rows_come_back_with_their_share_of_each_sum() {
             "{later}"
         );
     }
+}
+
+#[test]
+fn a_refusal_prints_only_a_command_that_helps() {
+    let server = Server::fresh();
+    let start = "DROP TABLE IF EXISTS t; CREATE TABLE t(id INTEGER PRIMARY KEY, v, w);
+        INSERT INTO t VALUES(1, 'a', 1), (2, 'b', 2)";
+    let (rows, set) = ("SELECT group_concat(concat(id, v, w)) FROM t", "UPDATE t SET v = 'z'");
+    let (insert, edit) = ("INSERT INTO t(v) VALUES('c')", "UPDATE t SET w = 9 WHERE id = 3");
+    let (one, both) = ("UPDATE t SET v = 0 WHERE id = 2", "UPDATE t SET v = 0, w = 0 WHERE id = 2");
+    for (mistake, later, ending, state) in [
+        ("DELETE FROM t WHERE id = 2", insert, "--new-ids", "1a1,2b2,3c"),
+        (insert, edit, "--drop-edits", "1a1,2b2"),
+        (both, set, "--keep-columns", "1z1,2z2"),
+        (one, set, "FROM", "1z1,2z2"),
+        ("DELETE FROM t WHERE id = 2", "INSERT INTO t VALUES(2, 'c', 3)", "FROM", "1a1,2c3"),
+    ] {
+        let entry = play(&server, start, mistake, later);
+        let preview = server.post_bytes(&format!("/db/archive/preview?index={entry}"), b"").json();
+        assert_eq!(preview["can_revert_part"], false, "{preview}");
+        let refusal = enter(&server, &format!("quorlite revert {entry}")).stderr;
+        let command = refusal.lines().last().unwrap();
+        assert!(command.contains(ending) && refusal.matches("--").count() == 1, "{refusal}");
+        let output = enter(&server, command).expect();
+        assert!(ending != "FROM" || output.contains('b'), "{output}");
+        assert_eq!(server.value(rows), state, "{refusal}");
+    }
+    let entry = play(&server, SHOP, "DELETE FROM o WHERE id = 3", "DELETE FROM c WHERE id = 2");
+    let refused = run(&server, &["restore", "--before", &entry, "--table=o", "--only-missing"]);
+    assert!(refused.stderr.contains("by hand") && !refused.stderr.contains("--conflicts"));
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn a_refusal_begins_with_the_later_writes_that_may_be_meant() {
     };
     run(&server, &["execute", "UPDATE t SET n = 0 WHERE id = 2"]).expect();
     let entry = write(&server, "DELETE FROM t WHERE n < 20");
-    doubts(&entry, "--skip-rows");
+    doubts(&entry, "row 2: it has been deleted");
     run(&server, &["revert", &entry]).expect();
     doubts(&write(&server, "DELETE FROM t"), "already");
     run(&server, &["restore", "--before", &entry, "--yes"]).expect();

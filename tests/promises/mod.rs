@@ -12,4 +12,4 @@ mod restorable;
 mod running;
 mod site;
 mod table;
-mod terminal;
+pub(crate) mod terminal;

@@ -23,6 +23,6 @@ pub(super) fn output(command: &mut Command) -> RunOutput {
 }
 
 /// Runs the line in the server's scratch folder, with that server as the client's default.
-pub(super) fn enter(server: &Server, line: &str) -> RunOutput {
+pub(crate) fn enter(server: &Server, line: &str) -> RunOutput {
     output(shell(server.scratch(), line).env("QUORLITE_HOST", server.http().to_string()))
 }

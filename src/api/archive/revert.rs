@@ -28,8 +28,8 @@ use crate::os;
 use crate::os::fs::{self, File};
 use crate::restore::{Archive, Moment};
 use crate::revert::{
-    CheckedFile, PlannedRevert, RefusalKind, RevertError, RevertFailure, RevertHost, RevertOptions,
-    RevertRefusal, RevertReport, RevertSource, RevertStep, RevertTarget,
+    CheckedFile, PlannedRevert, RefusalKind, Remedy, RevertError, RevertFailure, RevertHost,
+    RevertOptions, RevertRefusal, RevertReport, RevertSource, RevertStep, RevertTarget,
 };
 use crate::util::stop::Stop;
 use crate::util::streams;
@@ -201,6 +201,7 @@ fn description(
         "doubtful_statements": fields.doubtful_statements,
         "new_ids": fields.new_ids,
         "doubts": report.doubts,
+        "can_revert_part": report.offers_conflicts(),
         "changes": report.differences.iter().map(describe).collect::<Value>(),
         "pragmas": pragmas.cloned().collect::<Value>(),
         "can_skip": matches!(refusal, Some(RevertError::Hidden(_))),
@@ -373,7 +374,14 @@ fn describe(difference: &Difference) -> Value {
 
 fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
     let why = report.explain(refusal);
-    if report.offers_conflicts() { format!("{why}\n{OFFER}") } else { why }
+    match &report.remedy {
+        Some(Remedy { options, .. }) if options.is_empty() => format!("{why}\n{}", Remedy::BY_HAND),
+        Some(Remedy { options, condition, .. }) => {
+            format!("{why}\nIf {condition}, the revert succeeds with {}", options.join(" and "))
+        }
+        None if report.offers_conflicts() => format!("{why}\n{OFFER}"),
+        None => why,
+    }
 }
 
 fn failure(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {

@@ -12,7 +12,7 @@ import { number, sentence } from "./format.js";
  * @typedef {{ request: number | null, numbers: (number | null)[] }} Part
  * @typedef {{ kept_statements?: string[], doubtful_statements?: string[], doubts?: object | null }} Later
  * @typedef {{ table: string, old: number, new: number }} NewId
- * @typedef {Effect & Part & Later & { entry: number, tag: string, shown?: string, refusal: string | null, new_ids?: NewId[], can_renumber?: boolean }} Preview
+ * @typedef {Effect & Part & Later & { entry: number, tag: string, shown?: string, refusal: string | null, new_ids?: NewId[], can_renumber?: boolean, can_revert_part?: boolean }} Preview
  */
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
@@ -30,13 +30,14 @@ function listed(title, all = []) {
 }
 
 /**
- * The buttons take the place of the lines about options.
+ * The buttons take the place of the lines about options. The last line is the advice.
  * @param {string} refusal
+ * @param {boolean} hasButton
  */
-const withoutOptions = (refusal) =>
+const withoutOptions = (refusal, hasButton) =>
   refusal
     .split("\n")
-    .slice(0, -1)
+    .slice(0, hasButton ? -1 : undefined)
     .filter((line) => !line.startsWith("If you know more"));
 
 /** @param {NewId} id */
@@ -101,6 +102,7 @@ export function revertView(preview, onChange, choose) {
       ? row(button(`Only request ${request}`, () => choose(`request=${request}`)))
       : null;
   const { shared, numbers, requests, changes, pragmas, refusal } = preview;
+  const hasButton = !refusal || preview.can_revert_part !== false;
   const heads = [el("th", {}, "What the revert changes"), el("th", "number", "Rows")];
   return card(
     shared && notice("warn", "Several requests share this entry", "Take back one, or all."),
@@ -113,10 +115,10 @@ export function revertView(preview, onChange, choose) {
     listed("The revert may undo these later statements", preview.doubtful_statements),
     refusal &&
       preview.doubts &&
-      notice("warn", "Later writes are in the way", ...withoutOptions(refusal)),
+      notice("warn", "Later writes are in the way", ...withoutOptions(refusal, hasButton)),
     refusal && !preview.doubts
       ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
-      : control(preview, onChange),
+      : hasButton && control(preview, onChange),
     preview.can_renumber && row(button("Preview with new ids", () => choose("new_ids"))),
   );
 }

@@ -27,6 +27,10 @@ use crate::revert::{
 };
 use crate::util::advice::{Advice, advice};
 
+/// Ends a refusal after which `--conflicts` would restore nothing.
+const BY_HAND: &str = "\nNothing can be restored while these conflicts remain. Correct the rows by \
+    hand: quorlite query --in FILE SQL, or quorlite query --before ENTRY SQL, shows the old ones";
+
 /// What only the user can know, for `restore --table` and for `revert`.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Confirmations {
@@ -154,10 +158,12 @@ impl RestoreCommand {
                 (Err(other), Some(_)) => return Err(failure(other)),
                 (Ok(_), Some(_)) => {}
                 (Ok(counts), None) => {
-                    let offer = ConflictsFile::offer(
-                        self.to_repeat(moment, session),
-                        &self.vouching.choices(),
-                    );
+                    let command = self.to_repeat(moment, session);
+                    let offer = if plan.is_empty() {
+                        BY_HAND.to_owned()
+                    } else {
+                        ConflictsFile::offer(command, &self.vouching.choices())
+                    };
                     return Err(refusal(&(why.beside(counts, !same.is_from_past) + &offer)));
                 }
             }

@@ -94,11 +94,17 @@ impl ConflictsFile {
 }
 
 pub(super) fn with_file(command: Advice, options: &RevertOptions) -> Advice {
-    let flags = options
-        .flags()
-        .map(|name| Advice::from_quoted(format_args!("--{}", name.replace('_', "-"))));
+    with_options(command, options).and([advice!("--conflicts {}", free_name())])
+}
+
+pub(super) fn with_options(command: Advice, options: &RevertOptions) -> Advice {
     let trusted = options.trusted.iter().map(|table| advice!("--trust-keys {}", table));
-    command.and(flags).and(trusted).and([advice!("--conflicts {}", free_name())])
+    command.and(options.flags().map(flag_for)).and(trusted)
+}
+
+/// The command-line option for a parameter of the API.
+pub(super) fn flag_for(parameter: &str) -> Advice {
+    advice!("{}", format!("--{}", parameter.replace('_', "-")))
 }
 
 fn free_name() -> String {

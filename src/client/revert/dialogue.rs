@@ -5,14 +5,15 @@ use std::io::Write as _;
 use serde::Serialize;
 use serde_json::json;
 
-use super::conflicts_file::{ConflictsFile, with_file};
+use super::conflicts_file::{ConflictsFile, flag_for, with_file, with_options};
 use crate::client::failure::{Failure, Status};
 use crate::client::screen;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
+use crate::db::dump::literal::quote_name;
 use crate::revert::{
-    DoubtCounts, NewId, RefusalKind, RevertFields, RevertOptions, RevertReport, RevertTarget,
-    list_statements,
+    DoubtCounts, NewId, RefusalKind, Remedy, RevertFields, RevertOptions, RevertReport,
+    RevertTarget, list_statements,
 };
 use crate::util::advice::{Advice, advice};
 
@@ -179,11 +180,12 @@ impl RevertDialogue {
             return Ok(());
         };
         let mut refused = self.report.nothing_changed(why);
-        if let Some(target) = self.report.target
-            && self.report.offers_conflicts()
-            && !self.options.conflicts
-        {
-            refused += &ConflictsFile::offer(self.command(target), &self.options);
+        if let Some(target) = self.report.target {
+            if let Some(remedy) = &self.report.remedy {
+                refused += &self.offer(remedy, target);
+            } else if self.report.offers_conflicts() && !self.options.conflicts {
+                refused += &ConflictsFile::offer(self.command(target), &self.options);
+            }
         }
         Err(match kind {
             RefusalKind::Usage => Failure::usage(why),
@@ -195,6 +197,20 @@ impl RevertDialogue {
             RefusalKind::Unchecked => Failure::new(Status::Unknown, why),
             RefusalKind::OutOfReach | RefusalKind::Refused => Failure::refused(refused),
         })
+    }
+
+    /// The lines that end a refusal after which `--conflicts` would revert nothing.
+    fn offer(&self, remedy: &Remedy, target: RevertTarget) -> String {
+        if !remedy.options.is_empty() {
+            let more = remedy.options.iter().map(|name| flag_for(name));
+            let command = with_options(self.command(target), &self.options).and(more);
+            return format!("\nIf {}, this command reverts it:\n  {command}", remedy.condition);
+        }
+        let Some(table) = &remedy.table else { return format!("\n{}.", Remedy::BY_HAND) };
+        let select = format!("SELECT * FROM {}", quote_name(table));
+        let query = advice!("quorlite query --before {} {}", target.first, select);
+        let query = query.and([self.source.clone()]);
+        format!("\n{}. This command shows the old rows:\n  {query}", Remedy::BY_HAND)
     }
 
     fn command(&self, target: RevertTarget) -> Advice {

@@ -61,6 +61,7 @@ impl RevertDialogue {
         // Of a node's report, only its choice of the last write counts.
         let report = &mut self.report;
         (report.preview, report.fields, report.refusal, report.doubts) = Default::default();
+        report.remedy = None;
         let ran = host.run(target, self);
         self.file = host.conflicts.take();
         match ran {

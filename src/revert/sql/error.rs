@@ -28,6 +28,11 @@ pub(super) const RENAMED: &str = "If the entry renamed a table or a column, rena
 /// Rows or statements that are shown beside the offer of `--conflicts`. Its file has them all.
 const SHOWN_MAX: usize = 5;
 
+/// The options with which the user states what the history cannot show. If no row is proved, the
+/// others often change nothing, so `remedy` advises them only after a rehearsal.
+const STATING_FACTS: [&str; 4] =
+    ["--keep-computed", "--reset-columns", "--same-rows", "--skip-statements"];
+
 /// Conflicts that a refusal lists. They fit on a screen.
 pub(super) const LISTED_MAX: usize = 20;
 
@@ -116,8 +121,8 @@ impl RevertConflict {
 }
 
 impl RevertError {
-    /// The refusal for a reader who is then offered `--conflicts`. Unless `may_be_same_rows`, it does
-    /// not name `--same-rows`.
+    /// The refusal for a reader who is then offered `--conflicts` or another remedy. Unless
+    /// `may_be_same_rows`, it does not name `--same-rows`.
     pub(crate) fn beside(&self, counts: DoubtCounts, may_be_same_rows: bool) -> String {
         let (lines, mut options) = match self {
             Self::Conflicts { count, first, .. }
@@ -126,8 +131,7 @@ impl RevertError {
             {
                 let shown: Vec<_> =
                     first.iter().take(SHOWN_MAX).map(RevertConflict::in_short).collect();
-                let mut options: BTreeSet<_> =
-                    first.iter().flat_map(|it| options_in(&it.why)).collect();
+                let mut options = self.named_options();
                 if first.iter().any(|it| it.why.contains(REUSED) || it.why.starts_with(TAKEN)) {
                     options.remove("--same-rows");
                 }
@@ -140,6 +144,9 @@ impl RevertError {
             _ => return format!("{self}\n{counts}."),
         };
         options.retain(|it| may_be_same_rows || *it != "--same-rows");
+        if counts.proved == 0 {
+            options.retain(|option| STATING_FACTS.contains(option));
+        }
         let mut text = format!("{counts}:\n{}", lines.trim_end());
         if !options.is_empty() {
             text += &format!(
@@ -148,6 +155,19 @@ impl RevertError {
             );
         }
         text
+    }
+
+    /// The options that the listed conflicts mention.
+    pub(super) fn named_options(&self) -> BTreeSet<&str> {
+        self.conflicts().iter().flat_map(|conflict| options_in(&conflict.why)).collect()
+    }
+
+    pub(super) fn names_table(&self, table: &str) -> bool {
+        self.conflicts().iter().any(|conflict| conflict.name.eq_ignore_ascii_case(table))
+    }
+
+    fn conflicts(&self) -> &[RevertConflict] {
+        if let Self::Conflicts { first, .. } = self { first } else { &[] }
     }
 
     /// Whether a script that has failed so on the cluster may work if it is made again.
@@ -201,8 +221,7 @@ impl RevertError {
 
     /// Whether `--new-ids` resolves one of the conflicts.
     pub(crate) fn yields_to_new_ids(&self) -> bool {
-        let Self::Conflicts { first, .. } = self else { return false };
-        first.iter().any(|conflict| conflict.why.ends_with(NEW_IDS_HELP))
+        self.conflicts().iter().any(|conflict| conflict.why.ends_with(NEW_IDS_HELP))
     }
 
     /// Whether a script that has failed with this message may work where an extension is loaded.

@@ -45,6 +45,7 @@
 //! | `rules` | checks what triggers forbid with RAISE |
 //! | `suspects` | the changed rows behind the conflicts |
 //! | `doubts` | leaves those rows as they are, and writes them to a file |
+//! | `remedy` | what helps if that would leave all rows |
 //! | `error` | why nothing is changed |
 
 mod bulk;
@@ -64,6 +65,7 @@ mod merge;
 mod orphan_scope;
 mod plan;
 mod recount;
+mod remedy;
 mod renumbering;
 mod restore_derived;
 mod restore_rows;
@@ -85,6 +87,7 @@ pub(crate) use doubts::RevertDoubts;
 pub(crate) use error::{DoubtCounts, RevertError, TAKEN_BACK, list_statements};
 pub(crate) use later_rows::{ReusedParents, tables_with_same_rows};
 pub(crate) use plan::RevertPlan;
+pub(crate) use remedy::{Remedy, RemedySearch};
 pub(crate) use script::RevertOptions;
 pub(crate) use shared_entry::SharedEntry;
 pub(crate) use taken_ids::NewId;
