@@ -353,3 +353,98 @@ fn a_restore_gives_no_child_that_a_trigger_has_deleted_to_a_newer_parent() {
         (json!(0), "k[1]p[1]")
     );
 }
+
+const INVOICES: &str = "DROP TABLE IF EXISTS line; DROP TABLE IF EXISTS invoice;
+    DROP TABLE IF EXISTS product; CREATE TABLE product(code PRIMARY KEY);
+    CREATE TABLE invoice(id INTEGER PRIMARY KEY AUTOINCREMENT, total DEFAULT 0);
+    CREATE TABLE line(id INTEGER PRIMARY KEY, invoice REFERENCES invoice ON DELETE CASCADE,
+        cents, product REFERENCES product)";
+
+const INVOICE_ROWS: &str = "INSERT INTO invoice(id) VALUES(1), (2), (3);
+    INSERT INTO product VALUES('a'), ('b'), ('c'), ('d'), ('e'), ('f'), ('x');
+    INSERT INTO line(invoice, cents, product) VALUES
+        (1, 10, 'a'), (1, 20, 'b'), (2, 100, 'c'), (2, 200, 'd'), (2, 400, 'e'), (3, 1000, 'f')";
+
+/// Sets of triggers that maintain `invoice.total`, and whether they can subtract a line.
+fn total_triggers() -> Vec<(String, bool)> {
+    let trigger = |event: &str, body: &str| {
+        format!("CREATE TRIGGER [{event}] AFTER {event} ON line BEGIN {body} END;")
+    };
+    let add = "UPDATE invoice SET total = total + new.cents WHERE id = new.invoice;";
+    let subtract = "UPDATE invoice SET total = total - old.cents WHERE id = old.invoice;";
+    let adjust = "UPDATE invoice SET total = total + new.cents - old.cents WHERE id = new.invoice;";
+    let recount = "UPDATE invoice SET total = (SELECT ifnull(sum(cents), 0) FROM line WHERE invoice = invoice.id)";
+    let both = trigger("INSERT", add) + &trigger("DELETE", subtract);
+    vec![
+        (both.clone(), true),
+        (both.clone() + &trigger("UPDATE OF cents", adjust), true),
+        (both.clone() + &trigger("UPDATE", &format!("{subtract}{add}")), true),
+        (both.replace("id = new.", "id = 0 + new.").replace("id = old.", "id = 0 + old."), true),
+        (
+            trigger("INSERT", &format!("{recount} WHERE id = new.invoice;"))
+                + &trigger("DELETE", &format!("{recount} WHERE id = old.invoice;")),
+            true,
+        ),
+        (trigger("INSERT", add), false),
+    ]
+}
+
+#[test]
+fn a_restored_total_equals_the_lines_that_are_restored_with_it() {
+    let server = Options::default().flags(&["-fk"]).start();
+    let new_invoice = "INSERT INTO invoice DEFAULT VALUES";
+    let totals = "SELECT group_concat(concat(id, ':', total, '=', (SELECT ifnull(sum(cents), 0)
+        FROM line WHERE invoice = i.id)), ' ') FROM invoice i";
+    // The later writes, and the totals if invoice 2 can be restored in part.
+    let cases = [
+        ("INSERT INTO line VALUES(3, 4, 7, 'x')", "1:30=30 2:600=600 3:1000=1000 4:7=7"),
+        ("DELETE FROM product WHERE code = 'd'", "1:30=30 2:500=500 3:1000=1000 4:0=0"),
+        (
+            "INSERT INTO line VALUES(3, 4, 7, 'x'); DELETE FROM product WHERE code = 'd'",
+            "1:30=30 2:400=400 3:1000=1000 4:7=7",
+        ),
+        ("INSERT INTO line VALUES(3, 1, 7, 'x')", ""),
+    ];
+    for (triggers, can_subtract) in total_triggers() {
+        for (later, expected) in cases {
+            let start = format!("{INVOICES}; {triggers} {INVOICE_ROWS}");
+            let mistake = "DELETE FROM invoice WHERE id > 1";
+            let entry = play(&server, &start, mistake, &format!("{new_invoice}; {later}"));
+            let file = file_for(&server, &entry);
+            let tables = ["--table=invoice", "--table=line", "--only-missing"];
+            let options = ["restore", "--before", &entry, "--conflicts", &file];
+            run(&server, &[&options[..], &tables].concat()).expect();
+
+            let (found, case) = (server.value(totals), format!("{triggers}\n{later}"));
+            let found = found.as_str().unwrap();
+            for invoice in found.split(' ') {
+                let (total, lines) = invoice.split_once(':').unwrap().1.split_once('=').unwrap();
+                assert_eq!(total, lines, "{found}\n{case}");
+            }
+            if can_subtract && !expected.is_empty() {
+                assert_eq!(found, expected, "{case}");
+            }
+            let restored = server.value("SELECT sum(cents) FROM line WHERE cents > 7");
+            let listed = read(&file, "SELECT concat(sum(cents)) FROM old_line");
+            assert_eq!(restored.as_i64().unwrap() + listed.parse::<i64>().unwrap(), 1730, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_restore_of_whole_tables_subtracts_a_line_whose_key_is_in_use() {
+    let server = Options::default().flags(&["-fk"]).start();
+    let start = format!(
+        "{INVOICES}; {} {INVOICE_ROWS}; CREATE TABLE note(line REFERENCES line)",
+        total_triggers()[0].0
+    );
+    let later = "INSERT INTO invoice DEFAULT VALUES; INSERT INTO line VALUES(3, 4, 7, 'x');
+        INSERT INTO note VALUES(3)";
+    let entry = play(&server, &start, "DELETE FROM invoice WHERE id > 1", later);
+    let file = file_for(&server, &entry);
+    let tables = ["--table=invoice", "--table=line"];
+    run(&server, &[&["restore", "--before", &entry, "--conflicts", &file][..], &tables].concat())
+        .expect();
+    assert_eq!(server.value("SELECT group_concat(total) FROM invoice"), "30,600,1000,7");
+    assert_eq!(server.value("SELECT group_concat(cents) FROM line"), "10,20,7,200,400,1000");
+}

@@ -43,6 +43,8 @@ pub(super) struct LedgerTable {
     pub(super) resolves_conflicts: bool,
     /// The quoted columns, in lower case, that a trial does not patch in the rows of both states.
     pub(super) left_to_triggers: Vec<String>,
+    /// The quoted columns that select the sum to which a row contributes. See `returning_sums`.
+    pub(super) sum_links: Vec<String>,
 }
 
 impl RowVersion {
@@ -223,6 +225,7 @@ impl LedgerTable {
             key,
             columns: shapes.map(|it| it.map(|shape| shape.columns).unwrap_or_default()),
             left_to_triggers: Vec::new(),
+            sum_links: Vec::new(),
             resolves_conflicts: plan
                 .preview
                 .new

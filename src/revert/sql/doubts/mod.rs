@@ -27,12 +27,14 @@
 //! | `ties` | the rows that must stay with another one |
 //! | `patch` | puts the rows that stay into the wanted state |
 //! | `triggers` | whether triggers run meanwhile |
+//! | `returning_sums` | the sums in rows that a restore inserts |
 //! | `file` | writes them to the user's file |
 
 mod blame;
 mod file;
 mod ledger;
 mod patch;
+mod returning_sums;
 mod rounds;
 mod ties;
 mod triggers;

@@ -44,7 +44,7 @@ impl RowLedger {
     }
 
     fn patch_table(&self, table: &LedgerTable) -> rusqlite::Result<usize> {
-        let (list, mut written) = (&table.list, 0);
+        let (list, mut written) = (&table.list, self.delete_relinked(table)?);
         let key: Vec<_> =
             table.key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
         let mut values = staged("s.", key.len());

@@ -155,7 +155,7 @@ impl RevertDoubts {
             effects.iter().map(|it| it.may_be_missed(plan, &self.own)).collect::<Result<_, _>>()?;
         let are_repeatable =
             !missed.contains(&true) && triggers::are_repeatable(plan, &effects, &self.files[0])?;
-        let ledger = RowLedger::new(plan, &self.files[0])?;
+        let mut ledger = RowLedger::new(plan, &self.files[0])?;
         ledger.add_triggers(&preview.new, &effects, are_repeatable)?;
         let mut ties = RowTies::find(&ledger, plan, &self.own)?;
         for (effect, is_missed) in effects.iter().zip(missed) {
@@ -168,6 +168,9 @@ impl RevertDoubts {
             if !runs && !was_dropped && is_written && (is_missed || effect.may_fire(plan)) {
                 ties.of_shared_value(&ledger, effect, preview);
             }
+        }
+        if plan.entry.is_none() && are_repeatable {
+            ledger.protect_returning_sums(&mut ties, &effects);
         }
         Ok((ledger, ties, effects))
     }

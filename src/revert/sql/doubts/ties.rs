@@ -16,6 +16,7 @@ const PASSES_MAX: usize = 1_000;
 
 const MOVED: &str = "it may be the same row as one that stays under another key";
 const SHARED: &str = "a trigger derives one value from it and from a row that stays";
+const INCOMPLETE: &str = "a trigger derives one of its values from a row that is not restored";
 const UNIQUE: &str = "a row that stays has its unique value";
 
 #[derive(Default)]
@@ -183,6 +184,24 @@ impl RowTies {
                 }
             }
         }
+    }
+
+    /// A missing row with a derived value is not restored without all the sources of that value.
+    pub(super) fn keep_target_with_sources(&mut self, ledger: &RowLedger, effect: &TriggerEffect) {
+        let in_file = |name: &str| ledger.find(name).filter(|table| table.has(Old));
+        let (Some(source), Some(target)) = (in_file(&effect.source), in_file(&effect.target))
+        else {
+            return;
+        };
+        let rows = match &effect.link {
+            Some([from, to]) => linked((source, "o", Old, from), (target, "r", Old, to)),
+            None => format!(
+                "(SELECT reason FROM {} WHERE reason NOTNULL AND has_old LIMIT 1) o, {} r",
+                source.list, target.list
+            ),
+        };
+        let test = "o.reason NOTNULL AND NOT r.has_wrong";
+        self.add(source, ledger.leaving(target, &literal_of(INCOMPLETE), &rows, test));
     }
 
     /// The sources of one derived value stay together, also if their changes have cancelled out.

@@ -30,7 +30,7 @@ pub(super) struct TriggerEffect {
     pub(super) kind: EffectKind,
     /// Quoted columns of the source and of the target, equal in the rows that belong together.
     pub(super) link: Option<[Vec<String>; 2]>,
-    event: WriteVerb,
+    pub(super) event: WriteVerb,
 }
 
 #[derive(PartialEq, Eq)]
