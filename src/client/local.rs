@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::input::{CheckedInput, FilesBeside, RawInput};
 use super::inspect::{self, VerifiedFile, unwritable};
 use super::interrupt::TempPath;
-use super::point_in_time::PastState;
+use super::point_in_time::{PastState, StateGuard};
 use super::session::Session;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
@@ -35,16 +35,18 @@ pub(super) struct LocalDatabase {
     pub(super) path: PathBuf,
     /// Temporary files, removed on drop.
     scratch: Vec<TempPath>,
+    _state: Option<StateGuard>,
 }
 
 impl LocalDatabase {
     /// Builds a state of an archive, or finds it in the cache.
     pub(super) fn past(state: &PastState) -> Result<LocalDatabase, Failure> {
-        let (path, scratch) = state.cached()?;
+        let (path, guard) = state.cached()?;
         Ok(LocalDatabase {
             name: state.point.to_string(),
             path,
-            scratch: scratch.into_iter().collect(),
+            scratch: Vec::new(),
+            _state: Some(guard),
         })
     }
 
@@ -116,7 +118,12 @@ impl LocalDatabase {
     }
 
     fn of(found: VerifiedFile) -> LocalDatabase {
-        LocalDatabase { name: found.name, path: found.contents, scratch: found.scratch }
+        LocalDatabase {
+            name: found.name,
+            path: found.contents,
+            scratch: found.scratch,
+            _state: None,
+        }
     }
 }
 

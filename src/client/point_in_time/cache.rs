@@ -1,8 +1,16 @@
 //! Keeps the last rebuilt databases in the user's cache, so that a second query is quick.
+//!
+//! Several commands may use the cache at once, and SQLite opens a database by its name, possibly
+//! more than once. A command therefore holds a shared `flock` on each file that it uses, and
+//! eviction removes a file only while it holds the exclusive lock. A file is locked before it gets
+//! its name in the cache, and is never replaced there. The kernel releases the locks of a command
+//! that is killed.
 
-use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::FlockOperation::{self, NonBlockingLockExclusive, NonBlockingLockShared};
+use rustix::fs::flock;
 
 use super::files::FOLDER_MODE;
 use super::state::PastState;
@@ -10,35 +18,56 @@ use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
 use crate::client::{inspect, private_folder};
 use crate::os;
-use crate::os::fs::{self, DirBuilder};
+use crate::os::fs::{self, DirBuilder, File};
 use crate::storage::copies;
 use crate::util::sort;
 
-/// States that stay in the cache. A diff needs two.
+/// States that stay in the cache when no command uses them. A diff needs two.
 const CACHED_MAX: usize = 2;
 
+/// Keeps the file of a rebuilt state in place until it is dropped.
+pub(in crate::client) enum StateGuard {
+    Cached {
+        lock: File,
+        folder: PathBuf,
+    },
+    /// The file is not in the cache, but in this temporary directory.
+    Temporary {
+        _directory: TempPath,
+    },
+}
+
+impl Drop for StateGuard {
+    fn drop(&mut self) {
+        if let Self::Cached { lock, folder } = self {
+            flock(&*lock, FlockOperation::Unlock).ok();
+            // The cache may have grown while its files were in use.
+            evict(folder, CACHED_MAX);
+        }
+    }
+}
+
 impl PastState {
-    /// Returns the database from the user's cache, and builds it there first if needed. Without a
-    /// cache, it also returns the temporary folder that holds the file. What needs a key is not
-    /// cached, because it would stay there in clear.
-    pub(in crate::client) fn cached(&self) -> Result<(PathBuf, Option<TempPath>), Failure> {
-        let folder = match cache_folder() {
-            Some(folder) if private_folder::entered().is_none() => folder,
-            Some(_) | None => {
-                let (file, scratch) = self.build(&inspect::scratch_folder())?;
-                return Ok((file, Some(scratch)));
-            }
+    /// Returns the database from the user's cache, and builds it there first if needed. A state
+    /// that needs a key is not cached, because it would stay there unencrypted.
+    pub(in crate::client) fn cached(&self) -> Result<(PathBuf, StateGuard), Failure> {
+        let Some(folder) = cache_folder().filter(|_| private_folder::entered().is_none()) else {
+            let (file, scratch) = self.build(&inspect::scratch_folder())?;
+            return Ok((file, StateGuard::Temporary { _directory: scratch }));
         };
         let file = folder.join(format!("{}-{}.db", self.archive.timeline(), self.point.entry));
-        let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
-        if !file.exists() {
-            evict_oldest(&folder).map_err(failed)?;
-            let (built, _scratch) = self.build(&folder)?;
-            fs::rename(built, &file).map_err(failed)?;
+        if let Some(lock) = lock_for_use(&file) {
+            return Ok((file, StateGuard::Cached { lock, folder }));
         }
-        let now = std::time::UNIX_EPOCH + os::wall_clock();
-        fs::File::open(&file).and_then(|used| used.set_modified(now)).map_err(failed)?;
-        Ok((file, None))
+        evict(&folder, CACHED_MAX - 1);
+        let (built, scratch) = self.build(&folder)?;
+        Ok(match lock_for_use(&built) {
+            Some(lock) if copies::rename_new(&built, &file).is_ok() => {
+                (file, StateGuard::Cached { lock, folder })
+            }
+            // Another command has cached the same state first, or the file system has no locks.
+            Some(_) | None => (built, StateGuard::Temporary { _directory: scratch }),
+        })
     }
 }
 
@@ -50,10 +79,33 @@ fn cache_folder() -> Option<PathBuf> {
     DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&folder).ok().map(|()| folder)
 }
 
-/// Removes the states that were used least recently, so that one more fits.
-fn evict_oldest(folder: &Path) -> io::Result<()> {
-    let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
-    let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
-    sort::by_key(&mut files, |file| fs::metadata(file).and_then(|it| it.modified()).ok());
-    files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
+/// Returns `None` if the file is missing, cannot be locked, or was evicted before it was locked.
+fn try_lock(path: &Path, operation: FlockOperation) -> Option<File> {
+    // On NFS, an exclusive lock needs a file that is open for writing.
+    let is_exclusive = operation == NonBlockingLockExclusive;
+    let file = File::options().read(true).write(is_exclusive).open(path).ok()?;
+    (flock(&file, operation).is_ok() && !file.has_left(path)).then_some(file)
+}
+
+/// Protects a file from eviction, and marks it as the most recently used one.
+fn lock_for_use(path: &Path) -> Option<File> {
+    let file = try_lock(path, NonBlockingLockShared)?;
+    file.set_modified(std::time::UNIX_EPOCH + os::wall_clock()).ok();
+    Some(file)
+}
+
+/// Removes all but the `kept` most recently used states, except those that are in use. A failure
+/// only leaves a file for the next command to remove.
+fn evict(folder: &Path, kept: usize) {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let metadata = fs::metadata(entry.path()).ok().filter(fs::Metadata::is_file);
+        files.extend(metadata.map(|metadata| (metadata.modified().ok(), entry.path())));
+    }
+    sort::by_key(&mut files, |(last_use, _)| *last_use);
+    for (_, path) in files.iter().rev().skip(kept) {
+        if let Some(_lock) = try_lock(path, NonBlockingLockExclusive) {
+            fs::remove_file(path).ok();
+        }
+    }
 }

@@ -22,6 +22,7 @@ mod search;
 mod state;
 mod targets;
 
+pub(super) use cache::StateGuard;
 pub(super) use files::{scratch_in, write_new};
 pub(super) use found::FoundState;
 pub(super) use moment::PastStateOptions;

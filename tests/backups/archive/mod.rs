@@ -42,6 +42,8 @@ mod revert;
 #[cfg(test)]
 mod sample_apps;
 #[cfg(test)]
+mod shared_cache;
+#[cfg(test)]
 mod shortened;
 #[cfg(test)]
 mod stale;
