@@ -66,6 +66,7 @@ pub(super) enum QueryFlag {
     KeepForeignKeys,
     Leader,
     Clock,
+    Lineage,
 }
 
 /// The requested read consistency level. `auto` depends on this node's role.
@@ -330,6 +331,7 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "keep_foreign_keys" => QueryFlag::KeepForeignKeys,
         "leader" => QueryFlag::Leader,
         "clock" => QueryFlag::Clock,
+        "lineage" => QueryFlag::Lineage,
         _ => return None,
     })
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::failure::{Failure, Status};
-use super::point_in_time::ArchiveOptions;
+use super::point_in_time::{ArchiveOptions, Predecessors};
 use super::session::Session;
 use super::terminal::warn;
 use super::{forget, live_cluster};
@@ -66,6 +66,9 @@ pub(super) struct HistoryCommand {
     /// Whether a search has passed a write whose parameters it could not see.
     #[arg(skip)]
     has_passed_unseen: Cell<bool>,
+    /// Whether `--limit` or `--since` has ended the list.
+    #[arg(skip)]
+    has_stopped_early: Cell<bool>,
     #[arg(skip)]
     repeats: RefCell<RepeatFilter>,
     /// The steps of the clock in the source that is being read.
@@ -93,7 +96,15 @@ impl HistoryCommand {
         } else if self.origin.is_given() {
             self.read_archive(&self.origin.open(Moment::Latest, session)?, None, 0, session)
         } else {
-            self.ask_node(session)
+            self.ask_node(session)?;
+            if !self.has_stopped_early.get()
+                && !session.terminal.is_quiet
+                && let Some(predecessors) = Predecessors::find(session)
+            {
+                session.output.flush()?;
+                predecessors.print_history_commands();
+            }
+            Ok(())
         }
     }
 
@@ -219,6 +230,7 @@ impl HistoryCommand {
         session: &mut Session,
     ) -> io::Result<bool> {
         if changes.first().is_some_and(|change| self.is_too_old(change)) {
+            self.has_stopped_early.set(true);
             return Ok(false);
         }
         let is_full = |printed: u64| printed == self.limit && self.limit > 0;
@@ -240,6 +252,7 @@ impl HistoryCommand {
             );
         }
         if is_full(*printed) {
+            self.has_stopped_early.set(true);
             session.output.flush()?;
             session
                 .terminal

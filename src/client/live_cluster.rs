@@ -67,11 +67,9 @@ pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Cl
 
 /// Whether the cluster is empty, and not because somebody has dropped its tables.
 pub(super) fn is_new(client: &mut Client) -> bool {
-    let is_unwritten =
-        |page: HistoryAnswer| page.changes.iter().all(|it| it.is_unchanged) && page.next == 0;
     let schema =
         client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, SideEffect::None);
     let schema = schema.and_then(ServerResponse::json).unwrap_or_default();
     schema["results"][0]["values"] == json!([[0]])
-        && page("db/history", client).is_ok_and(is_unwritten)
+        && page("db/history", client).is_ok_and(|page: HistoryAnswer| page.is_unwritten())
 }

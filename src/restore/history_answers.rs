@@ -25,6 +25,24 @@ pub(crate) struct HistoryAnswer {
     /// Absent unless the request asks for it, and null without a local past.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) clock: Option<Option<ClockRecord>>,
+    /// Absent unless the request asks for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lineage: Option<ClusterOrigin>,
+}
+
+impl HistoryAnswer {
+    /// Whether this page, which begins at the newest entry, shows that nothing was ever changed.
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.next == 0 && self.changes.iter().all(|change| change.is_unchanged)
+    }
+}
+
+/// Names a cluster, and the one that its data came from.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ClusterOrigin {
+    pub(crate) cluster: String,
+    /// The newest other cluster from which the last load descends.
+    pub(crate) restored_from: Option<String>,
 }
 
 /// A page of `/db/archive`.

@@ -113,7 +113,7 @@ pub(crate) use descent::next_alive_at;
 pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};
-pub(crate) use history_answers::{ArchiveAnswer, HistoryAnswer, LockedEntries};
+pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
 };

@@ -14,7 +14,11 @@ use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::backup::Board;
 use crate::command::history::{self, LoggedStatement, is_partial};
-use crate::restore::{Archive, ArchiveAnswer, ArchiveError, HistoryAnswer, LockedEntries, Point};
+use crate::db::lineage::Ancestor;
+use crate::node::Handle;
+use crate::restore::{
+    Archive, ArchiveAnswer, ArchiveError, ClusterOrigin, HistoryAnswer, LockedEntries, Point,
+};
 use crate::util::stop::Stop;
 
 /// A page ends with the entry that gives it this many statements.
@@ -136,6 +140,14 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
         has_more: has_more && next > 0,
         lists_unchanged: true,
         clock: call.has(QueryFlag::Clock).then(clock),
+        lineage: call.has(QueryFlag::Lineage).then(|| cluster_origin(call.node)),
     };
     Ok(call.served(reply::with_unapplied(call.json(&json!(page)), call.node.unapplied())))
+}
+
+fn cluster_origin(node: &Handle) -> ClusterOrigin {
+    let (cluster, (_, lineage)) = (node.cluster_name(), node.lineage());
+    let mut sources = lineage.ancestors.iter().filter_map(Ancestor::as_source);
+    let restored_from = sources.find(|(name, _)| *name != cluster).map(|(name, _)| name.to_owned());
+    ClusterOrigin { cluster, restored_from }
 }

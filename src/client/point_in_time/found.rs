@@ -2,13 +2,14 @@
 //!
 //! | the user names          | the state comes from                                        |
 //! |-------------------------|-------------------------------------------------------------|
-//! | no archive              | the cluster; its targets for `latest`, or if it lacks a key |
+//! | no archive              | the cluster; its targets for `latest`, or if it refuses     |
 //! | `--from`, `--timeline`  | that archive                                                |
 //! | only `QUORLITE_ARCHIVE` | the local past if the cluster writes that archive, else it  |
 
 use std::path::{Path, PathBuf};
 
 use super::on_node::NodeState;
+use super::predecessors::Predecessors;
 use super::search::ArchiveOptions;
 use super::state::PastState;
 use super::targets::ARCHIVE_VARIABLE;
@@ -41,8 +42,7 @@ impl FoundState {
             return match NodeState::find(moment, None, session) {
                 Ok(state) => Ok(Self::announced(state, moment, session)),
                 Err(failure) if failure.status == Status::Usage => {
-                    origin.open_with_own_key(session).ok_or(failure)?;
-                    Self::in_archive(origin, moment, session)
+                    Self::after_refusal(failure, origin, moment, session)
                 }
                 Err(failure) => Err(failure),
             };
@@ -62,6 +62,28 @@ impl FoundState {
             return Ok(Self::announced(state, moment, session));
         }
         Ok(Self::Archive(Box::new(origin.locate_in(archive, moment, session)?)))
+    }
+
+    /// Reads the cluster's targets for a state that the cluster has refused, if this client can
+    /// find more there: with its own key, or in the timeline of an earlier cluster.
+    fn after_refusal(
+        mut refusal: Failure,
+        origin: &ArchiveOptions,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<Self, Failure> {
+        if origin.open_with_own_key(session).is_some() {
+            return Self::in_archive(origin, moment, session);
+        }
+        if let Moment::At(time) = moment
+            && let Some(predecessors) = Predecessors::find(session)
+        {
+            if predecessors.reach(time) {
+                return Self::in_archive(origin, moment, session);
+            }
+            refusal.text.extend(predecessors.request_for_archive().map(|text| format!("\n{text}")));
+        }
+        Err(refusal)
     }
 
     pub(in crate::client) fn in_archive(

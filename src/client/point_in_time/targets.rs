@@ -27,8 +27,21 @@ pub(in crate::client) struct FoundTargets {
     pub(in crate::client) unread: Vec<String>,
 }
 
-/// Finds at least one target.
+/// Finds at least one target. Requests to a single target wait for the end of an outage.
 pub(in crate::client) fn targets(
+    from: Option<&Path>,
+    session: &mut Session,
+) -> Result<FoundTargets, Failure> {
+    let found = targets_without_waiting(from, session)?;
+    // Among several targets, another takes the place of one that is away.
+    if let [only] = &found.specs[..] {
+        only.location.address.link.wait_always();
+    }
+    Ok(found)
+}
+
+/// Like [`targets`], for a command that can succeed without them.
+pub(super) fn targets_without_waiting(
     from: Option<&Path>,
     session: &mut Session,
 ) -> Result<FoundTargets, Failure> {
@@ -38,10 +51,6 @@ pub(in crate::client) fn targets(
         None => of_cluster::find(session)?,
     };
     crate::client::terminal::show_logged_warnings();
-    // Among several targets, another takes the place of one that is away.
-    if let [only] = &found.specs[..] {
-        only.location.address.link.wait_always();
-    }
     for spec in &mut found.specs {
         spec.location.given_identities = session.identities()?.clone();
     }

@@ -3,6 +3,7 @@
 mod data_directory;
 mod foreign_keys;
 mod kept_copies;
+mod lost_cluster;
 pub(super) mod message;
 mod mishaps;
 mod mistakes;
