@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::Api;
+use super::audit::AuditRecord;
 use super::body::{self, BufferedBody, Submission, WEIGHT_FREE};
 use super::encode::errors::ApiError;
 use super::encode::json::indent;
@@ -40,6 +41,8 @@ pub(super) struct RouteCall<'a, 'c> {
     pub(super) downloads: &'a std::sync::OnceLock<crate::restore::Downloads>,
     /// Makes a hand-over of the leadership wait for this request.
     pub(super) admission: Option<Arc<Admission>>,
+    /// `None` unless the route is administrative.
+    pub(super) audit: Option<&'a AuditRecord>,
 }
 
 /// What a route returns.
@@ -105,7 +108,20 @@ impl RouteCall<'_, '_> {
             }
             held.grow_to(length * BODY_COPIES, &timeout).map_err(refusal)
         })?;
+        self.audit.inspect(|audit| audit.note_body(&bytes));
         Ok(BufferedBody { bytes, held })
+    }
+
+    /// Reads the body of a cluster management request.
+    pub(super) fn small_body(&mut self) -> Result<Vec<u8>, Reply> {
+        let bytes = body::read_small(self.request)?;
+        self.audit.inspect(|audit| audit.note_body(&bytes));
+        Ok(bytes)
+    }
+
+    /// Adds a result that the request does not show to its line in the log.
+    pub(super) fn log_field(&self, name: &str, value: impl std::fmt::Display) {
+        self.audit.inspect(|audit| audit.note(name, Some(value)));
     }
 
     pub(super) fn has_text_body(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Checks the origin and the user of a request, calls its route, and adds the common headers.
 
+use super::audit::AuditRecord;
 use super::call::RouteCall;
 use super::encode::reply;
 use super::guards::browsers;
@@ -98,7 +99,7 @@ impl Api {
         keys::move_to_own_path(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
             RouteMatch::Route(route) => {
-                let (Ok(reply) | Err(reply)) = self.answer_route(route, request, origin);
+                let reply = self.answer_route(route, request, origin);
                 let is_hrana = route.permission == BY_STATEMENT;
                 (if is_hrana { hrana::routes::in_json(reply) } else { reply }, route.content_type)
             }
@@ -117,17 +118,45 @@ impl Api {
         reply
     }
 
-    /// Runs a route. Authorization comes before reading the body and before the route's counter.
+    /// Runs a route, and logs it if it is administrative. Authorization comes before reading the
+    /// body and before the route's counter.
     fn answer_route(
         &self,
         route: &Route,
         request: &mut Request<'_>,
         origin: RequestOrigin,
-    ) -> DispatchResult {
-        if self.node.awaits_settings() && !route.is_monitoring() {
-            return Err(reply::text(503, AWAITS_SETTINGS));
+    ) -> Reply {
+        let admitted = if self.node.awaits_settings() && !route.is_monitoring() {
+            Err(reply::text(503, AWAITS_SETTINGS))
+        } else {
+            self.authorize(request, route.permission)
+        };
+        let audit = route.is_administrative().then(|| {
+            // Checking a password here would throttle callers whose wrong one is otherwise ignored.
+            let user = match &admitted {
+                Ok(()) => self.verified_user(request, route.permission),
+                Err(refusal) if only_lacks_permission(refusal) => self
+                    .all_users
+                    .name_of(&Credentials::read(request.headers_named("Authorization"))),
+                Err(_) => None,
+            };
+            AuditRecord::new(user, request, origin)
+        });
+        let (Ok(reply) | Err(reply)) =
+            admitted.and_then(|()| self.run_admitted(route, request, origin, audit.as_ref()));
+        if let Some(audit) = audit {
+            audit.log(&route.method, route.path.text(), &reply);
         }
-        self.authorize(request, route.permission)?;
+        reply
+    }
+
+    fn run_admitted(
+        &self,
+        route: &Route,
+        request: &mut Request<'_>,
+        origin: RequestOrigin,
+        audit: Option<&AuditRecord>,
+    ) -> DispatchResult {
         query_log::set_sender(|| {
             let user = || self.verified_user(request, route.permission).unwrap_or_default().into();
             route.uses_database().then(user)
@@ -142,6 +171,7 @@ impl Api {
         let parsed = Params::parse(&request.query);
         let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
         params.origin = origin;
+        audit.inspect(|audit| audit.note_params(&params));
         if params.names_moment() && route.uses_database() && !route.takes_moment() {
             return Err(reply::text(400, ONLY_PRESENT));
         }
@@ -153,6 +183,7 @@ impl Api {
             params: &params,
             downloads,
             admission: None,
+            audit,
         };
         keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
         if !route.uses_database() {
@@ -283,6 +314,12 @@ fn enforce_with(verdict: &Verdict, denial: &Denial) -> Result<(), Reply> {
     };
     stats::add(stat, 1);
     outcome
+}
+
+/// Whether the credentials of a refused request were right.
+fn only_lacks_permission(refusal: &Reply) -> bool {
+    let denial = refusal.headers.iter().find(|(name, _)| *name == Denial::HEADER);
+    denial.is_some_and(|(_, reason)| *reason != Denial::Login.to_header())
 }
 
 /// The body is empty, as in rqlite. But after `curl -T`, which sends PUT, no output means success.

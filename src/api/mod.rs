@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `dispatch`, `routes` | checks and headers common to all routes; the routing table |
 //! | `call` | what a route is given: its memory, its body, its errors |
+//! | `audit` | the log line of each administrative request |
 //! | `params`, `body` | request parsing |
 //! | `mangled` | warnings about SQL text that curl has changed on its way |
 //! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
@@ -29,6 +30,7 @@
 //! The thread `differences` compares the members' settings.
 
 mod archive;
+mod audit;
 mod backups;
 mod body;
 mod call;

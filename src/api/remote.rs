@@ -110,7 +110,9 @@ impl RouteCall<'_, '_> {
         };
         let began = std::time::Instant::now();
         let outgoing = Outgoing { method, path, query, headers };
-        match api.remote.forwarder.pass_on(outgoing, upload, &terms, &|| api.remote.find()) {
+        let passed = api.remote.forwarder.pass_on(outgoing, upload, &terms, &|| api.remote.find());
+        self.audit.inspect(|audit| audit.note_forwarding(&passed));
+        match passed {
             Passed::Here => {
                 running::with_current(RunningWork::resume);
                 Ok(())

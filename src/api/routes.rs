@@ -97,6 +97,17 @@ impl Route {
         matches!(self.permission, All([] | [Ready | Status])) && !self.uses_database()
     }
 
+    /// Whether its requests are logged with their user. That holds for every route unless it is
+    /// known to run only SQL or to change nothing, so a new route is logged by default.
+    pub(super) fn is_administrative(&self) -> bool {
+        let only_runs_sql = self.permission == BY_STATEMENT
+            || matches!(self.permission, All([Query | Execute] | [Query, Execute]));
+        let only_reads = matches!(self.method, Get | Head)
+            || self.uses_database() && matches!(self.permission, All([Backup] | [Backup, Query]))
+            || matches!(self.path, Exact("/db/inspect" | "/backups/sync"));
+        !only_runs_sql && !only_reads
+    }
+
     /// Whether it checks a file or a script, or loads one.
     pub(super) fn is_load(&self) -> bool {
         matches!(self.permission, All(needed) if needed.contains(&Load))
@@ -391,6 +402,19 @@ mod tests {
         }
         let open = ROUTES.iter().filter(|route| route.permission == All(&[]));
         assert_eq!(open.map(|route| route.path.text()).collect::<Vec<_>>(), ["/v2", "/v3", "/"]);
+    }
+
+    #[test]
+    fn only_sql_and_reads_are_not_logged() {
+        let unlogged = ROUTES.iter().filter(|route| !route.is_administrative());
+        let unlogged = unlogged.filter(|route| !matches!(route.method, Get | Head));
+        assert_eq!(
+            unlogged.map(|route| route.path.text()).collect::<Vec<_>>().join(" "),
+            "/db/execute /db/query /db/request /db/once/execute /db/once/request /v2/pipeline \
+             /v3/pipeline /v3/cursor /v1/execute /v1/batch /db/sql /db/delta /db/mirror \
+             /backups/sync /db/archive/state /db/archive/query /db/archive/preview \
+             /db/archive/diff /db/archive/keys /db/inspect"
+        );
     }
 
     #[test]

@@ -165,9 +165,9 @@ fn run(
             }
             // The rehearsal may have taken long.
             source.check(target, &mut host)?;
-            log::info!("reverting {target}");
             let applied = planned.apply(&mut source, &mut host, report);
             if applied.is_ok() || report.is_reverted {
+                call.log_field("reverted", target);
                 *file = host.conflicts.take();
                 report.conflicts_bytes = file.as_ref().map_or(0, CheckedFile::length);
             }

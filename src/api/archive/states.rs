@@ -70,7 +70,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.request.client.is_gone() {
         return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
     }
-    log::info!("loading the state after {point}");
+    call.log_field("state_after", point);
     let pages = Snapshot::of_closed(&database.path, point.entry)
         .and_then(|snapshot| Pages::new(snapshot, Journal::Wal));
     source::check(&keeper)?;

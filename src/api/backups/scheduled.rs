@@ -50,7 +50,6 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
-    log::info!("the backups claim the place of other timelines, by {}", call.author());
     let found = board.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
     let has_failed = found.targets.iter().any(|it| it.error.is_some());
     Ok(call

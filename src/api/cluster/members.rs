@@ -17,12 +17,12 @@ use serde_json::{Map, Value, json};
 
 use super::messages::{ListedMember, MemberList, RecoveryAnswer, RecoveryStage};
 use super::peers::{ASK_MAX, MemberProbe, ProbeAnswer, ProbeError};
+use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::monitoring::differences::compare::differences;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::api::{Api, body};
 use crate::duration;
 use crate::http::{Method, Reply};
 use crate::node::{
@@ -112,7 +112,7 @@ pub(in crate::api) fn leader(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Transfers leadership to the member named in the body, or to any member if none is named.
 pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let body = body::read_small(call.request)?;
+    let body = call.small_body()?;
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let is_json = call.request.header("Content-Type").is_some_and(|kind| {
         let kind = kind.split(';').next().unwrap_or_default();
@@ -141,7 +141,7 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Removes the member that the body names.
 pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let body = body::read_small(call.request)?;
+    let body = call.small_body()?;
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let id = only_id(&body).ok_or_else(|| reply::empty(400))?;
     if call.has(QueryFlag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
@@ -283,7 +283,7 @@ pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
 
 /// Makes the member that the body names a voter or a read replica.
 pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> RouteResult {
-    let body = body::read_small(call.request)?;
+    let body = call.small_body()?;
     let Some(id) = only_id(&body) else {
         return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
     };

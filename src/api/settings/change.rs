@@ -12,7 +12,7 @@ use crate::api::call::{EarlyReturn, RouteCall};
 use crate::api::encode::errors::ApiError;
 use crate::api::params::RequestOrigin;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::auth::{Credentials, SETTINGS, Verdict};
+use crate::auth::{Credentials, SETTINGS};
 use crate::node::{StateError, WriteOptions};
 use crate::os;
 use crate::settings::calls::SettingsQuestion;
@@ -98,20 +98,6 @@ impl RouteCall<'_, '_> {
         self.api.all_users.grants_by_name(&caller, self.request.peer.ip(), SETTINGS)
     }
 
-    /// Names the caller for the log. An open node lets a wrong password in, so this checks it.
-    pub(in crate::api) fn author(&self) -> String {
-        let (users, address) = (&self.api.all_users, self.request.peer.ip());
-        let caller = Credentials::read(self.request.headers_named("Authorization"));
-        let who = match users.name_of(&caller) {
-            Some(name) if users.identify(&caller, address) == Verdict::Allowed => {
-                format!("user {name:?}")
-            }
-            Some(_) | None => "a caller without a login".to_owned(),
-        };
-        let is_direct = self.params.origin == RequestOrigin::Client;
-        format!("{who} {} {address}", if is_direct { "at" } else { "through the member at" })
-    }
-
     /// A digest of the header and of all that the request asks for.
     fn ticket(&self, body: &[u8]) -> String {
         let header = self.request.header(TICKET).unwrap_or_default();
@@ -139,7 +125,9 @@ impl RouteCall<'_, '_> {
             client: Some((os::now(), self.gone())),
             ..WriteOptions::default()
         };
-        let result = self.node.change_cluster_state(&self.author(), &options, edit)?;
+        let audit = self.audit.expect("only administrative routes change the cluster state");
+        audit.verify_user(&self.api.all_users, self.request);
+        let result = self.node.change_cluster_state(&audit.author(), &options, edit)?;
         // The caller's next request may go to any member.
         let version = self.node.cluster_state().get().version();
         self.api.ask_about_settings::<IgnoredAny>(&SettingsQuestion::Version { version });

@@ -39,7 +39,7 @@ pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
         ForgottenPast::set(state, applied);
         Ok(applied)
     })?;
-    log::info!("the local past up to entry {entry} is forgotten");
+    call.log_field("up_to_entry", entry);
     let question = json!({ "forgotten": entry });
     let (mut forgotten, mut pending) = (Vec::new(), Vec::new());
     let own = || api.answer_past(&question);

@@ -1,5 +1,7 @@
 //! Users, passwords and permissions, against real processes.
 
+#[cfg(test)]
+mod audit;
 mod cases;
 mod commands;
 mod files;

@@ -1,0 +1,160 @@
+//! Logs one line for each administrative request, with its user and its status.
+//!
+//! ```text
+//! DELETE /remove id="3" by user "admin" at 192.168.1.20: status 200
+//! ```
+//!
+//! `dispatch` writes the line for every route with `Route::is_administrative`, so a handler
+//! cannot skip it. Query strings and bodies may contain secrets. The line therefore shows only a
+//! fixed list of fields that name an object, and the path from the routing table.
+//!
+//! A forwarded request is logged twice. The node that the client has called logs the client's
+//! address and says that it has forwarded the request. The leader logs the address of that node.
+
+use std::fmt::{Display, Write as _};
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde::Deserialize;
+
+use super::forward::{Fate, NOT_LEADER_STATUS, Passed};
+use super::params::{Params, QueryFlag, RequestOrigin};
+use crate::auth::{Credentials, Users, Verdict};
+use crate::http::{Method, Reply, Request};
+use crate::os;
+
+/// Longer than a host name with a port. A longer value names nothing.
+const VALUE_BYTES_MAX: usize = 300;
+
+/// The fields of a JSON body that are logged.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LoggedFields {
+    id: Option<String>,
+    username: Option<String>,
+    name: Option<String>,
+    label: Option<String>,
+    force: bool,
+    dry_run: bool,
+}
+
+/// Who has sent a request.
+enum Requester {
+    User(String),
+    /// It has sent no credentials, or wrong ones that were not needed.
+    Anonymous,
+    /// Its credentials were refused, or were not checked because everybody has the permission.
+    Unverified,
+}
+
+/// Collects the log line of a running administrative request.
+pub(super) struct AuditRecord {
+    /// Determined before the route runs, which may remove the user or change the password.
+    requester: Mutex<Requester>,
+    address: IpAddr,
+    origin: RequestOrigin,
+    fields: Mutex<String>,
+    is_forwarded: AtomicBool,
+}
+
+impl AuditRecord {
+    /// `user` is the one whom the route's authorization has verified.
+    pub(super) fn new(user: Option<String>, request: &Request<'_>, origin: RequestOrigin) -> Self {
+        let credentials = Credentials::read(request.headers_named("Authorization"));
+        let requester = match user {
+            Some(name) => Requester::User(name),
+            None if credentials == Credentials::None => Requester::Anonymous,
+            None => Requester::Unverified,
+        };
+        Self {
+            requester: Mutex::new(requester),
+            address: request.peer.ip(),
+            origin,
+            fields: Mutex::default(),
+            is_forwarded: AtomicBool::new(false),
+        }
+    }
+
+    /// Checks the credentials that authorization did not need. A wrong password is throttled.
+    pub(super) fn verify_user(&self, users: &Users, request: &Request<'_>) {
+        let mut requester = os::lock(&self.requester);
+        if matches!(*requester, Requester::Unverified) {
+            let credentials = Credentials::read(request.headers_named("Authorization"));
+            let name = users.name_of(&credentials);
+            let name =
+                name.filter(|_| users.identify(&credentials, self.address) == Verdict::Allowed);
+            *requester = name.map_or(Requester::Anonymous, Requester::User);
+        }
+    }
+
+    /// The user and the address, as the log shows them.
+    pub(super) fn author(&self) -> String {
+        let who = match &*os::lock(&self.requester) {
+            Requester::User(name) => format!("user {name:?}"),
+            Requester::Anonymous => "a caller without a login".to_owned(),
+            Requester::Unverified => "an unverified caller".to_owned(),
+        };
+        let way = if self.origin == RequestOrigin::Client { "at" } else { "through the member at" };
+        format!("{who} {way} {}", self.address)
+    }
+
+    /// Adds a field to the line. The value is quoted, so that it cannot forge another line.
+    pub(super) fn note(&self, name: &str, value: Option<impl Display>) {
+        let Some(value) = value.map(|value| value.to_string()) else { return };
+        // A user may give a target's URL, with its secret, in place of its label.
+        let is_name = value.len() <= VALUE_BYTES_MAX && !value.contains("://");
+        let shown = if is_name { &value } else { "..." };
+        write!(os::lock(&self.fields), " {name}={shown:?}").ok();
+    }
+
+    fn note_flag(&self, name: &str, is_set: bool) {
+        if is_set {
+            write!(os::lock(&self.fields), " {name}").ok();
+        }
+    }
+
+    pub(super) fn note_params(&self, params: &Params) {
+        self.note("id", params.work_id.as_ref());
+        self.note("tag", params.work_tag.as_ref());
+        self.note("entries", params.entries.as_ref());
+        self.note("index", (params.index > 0).then_some(params.index));
+        self.note("request", params.request);
+        self.note("before", params.before);
+        self.note("at", params.at.as_ref());
+        self.note_flag("force", params.has(QueryFlag::Force));
+    }
+
+    pub(super) fn note_body(&self, body: &[u8]) {
+        // Serde would also read a struct from an array, whose values could be anything.
+        if !body.trim_ascii_start().starts_with(b"{") {
+            return;
+        }
+        let fields: LoggedFields = serde_json::from_slice(body).unwrap_or_default();
+        self.note("id", fields.id);
+        self.note("username", fields.username);
+        self.note("name", fields.name);
+        self.note("label", fields.label);
+        self.note_flag("force", fields.force);
+        self.note_flag("dry_run", fields.dry_run);
+    }
+
+    pub(super) fn note_forwarding(&self, passed: &Passed) {
+        let was_sent =
+            matches!(passed, Passed::Answer(_) | Passed::Failed { fate: Fate::Unknown, .. });
+        self.is_forwarded.store(was_sent, Ordering::Relaxed);
+    }
+
+    pub(super) fn log(&self, method: &Method, path: &str, reply: &Reply) {
+        // The forwarding node retries this with the real leader, and logs the final status.
+        if reply.status == NOT_LEADER_STATUS {
+            return;
+        }
+        let (author, Self { fields, is_forwarded, .. }) = (self.author(), self);
+        let fields = os::lock(fields);
+        let way =
+            if is_forwarded.load(Ordering::Relaxed) { ", forwarded to the leader" } else { "" };
+        let doubt = if reply.is_of_unknown_outcome() { ", outcome unknown" } else { "" };
+        log::info!("{method} {path}{fields} by {author}{way}: status {}{doubt}", reply.status);
+    }
+}
