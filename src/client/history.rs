@@ -11,10 +11,7 @@ use super::point_in_time::{ArchiveOptions, Predecessors};
 use super::session::Session;
 use super::terminal::warn;
 use super::{forget, live_cluster};
-use crate::command::history::{
-    LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED, is_bookkeeping, is_partial,
-};
-use crate::db::part::own_comment;
+use crate::db::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
 use crate::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
 use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 
@@ -279,7 +276,7 @@ impl HistoryCommand {
         let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
         let matches =
             self.grep.iter().all(holds) && self.table.iter().all(|it| names_table(sql, it));
-        if !matches && !is_partial(sql) {
+        if !matches && !change.is_partial() {
             if self.grep.is_some()
                 && self.table.iter().all(|it| names_table(sql, it))
                 && hides_written_values(change)
@@ -295,7 +292,7 @@ impl HistoryCommand {
             return Ok(false);
         }
         // An older node lists the bookkeeping.
-        if is_bookkeeping(change) || self.repeats.borrow_mut().has_seen(change) {
+        if change.is_bookkeeping() || self.repeats.borrow_mut().has_seen(change) {
             return Ok(false);
         }
         let time = local_time(change.unix_ms);
@@ -311,7 +308,7 @@ impl HistoryCommand {
         let unknown = if change.has_failed { "failed" } else { "-" };
         let rows = change.rows.map_or(unknown.to_owned(), |rows| rows.to_string());
         let (entry, user) = (change.entry.to_string(), change.user.as_deref());
-        let text = own_comment(sql).map_or(text, str::to_owned);
+        let text = change.own_comment().map_or(text, str::to_owned);
         let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(TRUNCATED));
         let mut text = short(if matches { &text } else { &marked });
         if change.is_unchanged {

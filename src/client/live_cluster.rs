@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
-use crate::command::history::{LoggedStatement, is_between};
+use crate::db::history::{LoggedStatement, is_between};
 use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, HistoryAnswer};
 
 /// Fetches a page of `/db/history` or `/db/archive`.

@@ -12,12 +12,13 @@ use super::failure::STATUSES;
 use crate::manual::{self, PACKED_PAGES};
 
 /// The ENVIRONMENT section.
-const ENVIRONMENT: [(&str, &str); 13] = [
+const ENVIRONMENT: [(&str, &str); 14] = [
     ("QUORLITE_HOST", "the node, as http://HOST:PORT or HOST:PORT, unless -H, -p or -s is given"),
     ("RQLITE_HOST", "the same, as http://HOST:PORT, where QUORLITE_HOST is not set"),
     ("QUORLITE_USER", "NAME:PASSWORD, unless -u is given"),
     ("QUORLITE_IDENTITY", "files of secret keys, with colons, unless --identity is given"),
     ("QUORLITE_CONFIG", "the file of options; empty for none"),
+    ("QUORLITE_CALLER", "a name; revert last takes the last command that had the same name"),
     ("QUORLITE_PLACEHOLDER", "for sqlite3: the one file that means the cluster"),
     ("XDG_CONFIG_HOME, HOME", "where the user's own files are"),
     ("HTTP_PROXY, HTTPS_PROXY", "the proxy for each scheme; not used for this machine"),

@@ -6,7 +6,8 @@
 use serde_json::json;
 
 use super::body::{BadBody, parse_entry};
-use super::pages::{self, Asked, Changes, FLAG_RETURNS_ROWS, Pages};
+use super::pages::{self, Asked, Changes, FLAG_RECORDS, FLAG_RETURNS_ROWS, Pages};
+use super::sender::WriteSender;
 use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
 use crate::settings::StateChange;
 
@@ -175,9 +176,36 @@ impl Command {
 
     /// What the sender of a load has said of the file's ancestors. Empty if nothing.
     pub(crate) fn origin(bytes: &[u8]) -> String {
-        let fields = serde_json::from_slice(bytes.get(HEAD_LENGTH..).unwrap_or_default());
-        let fields: serde_json::Value = fields.unwrap_or_default();
-        fields["origin"].as_str().unwrap_or_default().to_owned()
+        load_fields(bytes)["origin"].as_str().unwrap_or_default().to_owned()
+    }
+
+    /// Who has sent a load. Releases up to 0.6.0 did not record that.
+    pub(crate) fn load_sender(bytes: &[u8]) -> WriteSender {
+        let fields = load_fields(bytes);
+        let text = |key: &str| fields[key].as_str().map(str::to_owned);
+        WriteSender { name: text("user"), marks: text("sender") }
+    }
+
+    /// Adds the sender to an encoded load. Older releases ignore these keys.
+    pub(crate) fn set_load_sender(bytes: &mut Vec<u8>, WriteSender { name, marks }: &WriteSender) {
+        let mut fields = load_fields(bytes);
+        for (key, value) in [("user", name), ("sender", marks)] {
+            if let Some(value) = value {
+                fields[key] = json!(value);
+            }
+        }
+        bytes.truncate(HEAD_LENGTH);
+        bytes.extend(fields.to_string().into_bytes());
+    }
+
+    /// Whether the requests of a page entry have records.
+    pub(crate) fn has_records(bytes: &[u8]) -> bool {
+        split(bytes).is_ok_and(|(head, _)| head[2] & FLAG_RECORDS != 0)
+    }
+
+    /// States in an encoded page entry that its requests have records.
+    pub(crate) fn set_has_records(bytes: &mut [u8]) {
+        bytes[2] |= FLAG_RECORDS;
     }
 
     /// The requests recorded in a page entry; empty for other entries.
@@ -227,6 +255,10 @@ pub(super) fn head(kind: u8, flags: u8, stamp: Stamp, instructions_max: u64) -> 
     bytes.extend(stamp.seed.to_le_bytes());
     bytes.extend(instructions_max.to_le_bytes());
     bytes
+}
+
+fn load_fields(bytes: &[u8]) -> serde_json::Value {
+    serde_json::from_slice(bytes.get(HEAD_LENGTH..).unwrap_or_default()).unwrap_or_default()
 }
 
 fn flags(batch: &Batch) -> u8 {

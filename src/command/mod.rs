@@ -17,7 +17,7 @@
 //! | 32     | -    | payload, JSON (all integers above are little-endian)           |
 //!
 //! Kinds 1 and 2 carry the array of statements as the client sent it. Kinds 3 and 4 carry
-//! `{"sha256":"..."}`, and kind 3 may add `origin`. Kind 5 carries an array of SQL texts, for
+//! `{"sha256":"..."}`, and kind 3 may add `origin`, `user` and `sender`. Kind 5 carries an array of SQL texts, for
 //! information only, or a `clock_step`. Kind 9 carries a `StateChange`, and is a read as far as the
 //! data goes.
 
@@ -28,9 +28,9 @@ pub mod events;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub mod history;
-pub(crate) mod later_writes;
 mod pages;
 mod parameters;
+pub(crate) mod record;
 pub(crate) mod sender;
 
 pub use body::{BadBody, parse_statements, parse_statements_up_to};

@@ -1,7 +1,7 @@
 //! Entries that hold changed pages, with the requests that changed them.
 //!
 //! They use the common header with more flags: 8, foreign keys are enforced afterwards; 16, a
-//! request returns rows; 32, a page has changed. All integers in the payload are little-endian:
+//! request returns rows; 32, a page has changed; 64, the requests have records (see `record`). All integers in the payload are little-endian:
 //!
 //! | kind | payload |
 //! |---|---|
@@ -26,8 +26,11 @@ pub(super) const FLAG_FOREIGN_KEYS: u8 = 8;
 pub(super) const FLAG_RETURNS_ROWS: u8 = 16;
 /// A page has changed.
 const FLAG_CHANGES: u8 = 32;
+/// The writer has recorded the outcome of each statement.
+pub(super) const FLAG_RECORDS: u8 = 64;
 
-/// Requests are truncated to this length. They are only informational; the pages hold the data.
+/// Requests are truncated to this length. Applying an entry needs only its pages. A revert treats
+/// the missing part as unknown.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Stands between the JSON of a truncated request and the summary of its statements. JSON holds no

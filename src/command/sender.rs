@@ -1,12 +1,22 @@
-//! The record of who has sent a write: a user's name, and the mark of a process.
+//! Who has sent a write: the name of a user, and the mark of a client command.
 //!
-//! A mark names a session, such as a terminal or one run of a cron job. It then lists the processes
-//! from there down to the client. So two marks show which script they share, and which command
-//! began first. The client states its own mark, so a mark must never grant a permission.
+//! A mark identifies the caller and the command, for `revert last`. The client states its own mark,
+//! so a mark must never grant a permission. It has three parts, as in `9f2c41d07a.1a04.c07.+400`:
+//!
+//! * The caller: a hash of `QUORLITE_CALLER` if that is set, and otherwise of the session, such as a
+//!   terminal or one run of a cron job.
+//! * Without that variable, the processes from the session down to the client. They tell a script's
+//!   own commands from its background jobs, which scripts written for 0.6.0 rely on.
+//! * Behind `+`, the id of the command. Release 0.6.0 reads it as one more process.
+//!
+//! In an entry, these follow the JSON of the request: `\x01@MARKS#BATON#RECORD\0USER`. Each part is
+//! optional, and older releases ignore the parts that they do not know.
 
 use std::fmt;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::pages::{SUMMARY_MARK, with_user};
+use super::record::{self, RequestRecord};
 
 /// Holds a mark. A batch of the queue has one for each request, with commas between them.
 pub(crate) const SENDER_HEADER: &str = "X-QUORLITE-SENDER";
@@ -28,6 +38,12 @@ const SESSION_BYTES: usize = 5;
 
 /// Processes that are nested more deeply count as their ancestor.
 const PROCESSES_MAX: usize = 24;
+
+/// Set in the hash of a caller that has a name. It lies above the bytes of a session's hash.
+const NAMED_CALLER: u64 = 1 << (8 * SESSION_BYTES);
+
+/// Release 0.6.0 takes these low bits of a command's id for a process id and a background flag.
+const PROCESS_BITS: u32 = 9;
 
 /// What the log keeps behind the JSON of a request.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +75,21 @@ impl WriteSender {
 pub(crate) struct SenderMark {
     session: u64,
     processes: Vec<MarkedProcess>,
+    /// Clients up to 0.6.0 send none.
+    command: Option<MarkedCommand>,
 }
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MarkedCommand {
+    /// Together with the rest of the mark, it is the same for all requests of one command.
+    pub(crate) id: u64,
+    /// Whether the command may have written before this request.
+    pub(crate) continues: bool,
+}
+
+/// Equal for all requests of one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct CommandId(u64);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MarkedProcess {
@@ -74,17 +104,55 @@ impl SenderMark {
     pub(crate) fn new(session_hash: &[u8], processes: impl Iterator<Item = MarkedProcess>) -> Self {
         let bytes = session_hash.iter().take(SESSION_BYTES);
         let session = bytes.fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
-        Self { session, processes: processes.take(PROCESSES_MAX).collect() }
+        Self { session, processes: processes.take(PROCESSES_MAX).collect(), command: None }
+    }
+
+    /// The mark of a caller that has stated its name.
+    pub(crate) fn named(name_hash: &[u8]) -> Self {
+        let unnamed = Self::new(name_hash, std::iter::empty());
+        Self { session: unnamed.session | NAMED_CALLER, ..unnamed }
+    }
+
+    pub(crate) fn is_named(&self) -> bool {
+        self.session & NAMED_CALLER != 0
+    }
+
+    /// Whether no other process has the same mark.
+    pub(crate) fn identifies_process(&self) -> bool {
+        !self.is_named() && self.processes.len() < PROCESSES_MAX
+    }
+
+    pub(crate) fn with_command(self, command: MarkedCommand) -> Self {
+        Self { command: Some(command), ..self }
+    }
+
+    pub(crate) fn command(&self) -> Option<CommandId> {
+        let mut hasher = DefaultHasher::new();
+        (self.session, self.command?.id).hash(&mut hasher);
+        self.processes.iter().for_each(|process| (process.delay, process.id).hash(&mut hasher));
+        Some(CommandId(hasher.finish()))
+    }
+
+    /// Whether its command may have written before this request.
+    pub(crate) fn continues(&self) -> bool {
+        self.command.is_some_and(|command| command.continues)
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (text, command) = match text.split_once(".+") {
+            Some((caller, command)) => {
+                let number = u64::from_str_radix(command, 16).ok()? >> PROCESS_BITS;
+                (caller, Some(MarkedCommand { id: number >> 1, continues: number & 1 == 1 }))
+            }
+            None => (text, None),
+        };
         let mut numbers = text.split('.').map(|it| u64::from_str_radix(it, 16).ok());
         let session = numbers.next()??;
         let processes = numbers.map(|number| {
             let (id, rest) = (number?.to_le_bytes()[0], number? >> 8);
             Some(MarkedProcess { delay: rest >> 1, id, is_background: rest & 1 == 1 })
         });
-        Some(Self { session, processes: processes.collect::<Option<_>>()? })
+        Some(Self { session, processes: processes.collect::<Option<_>>()?, command })
     }
 
     /// Makes each of the `jobs` among its processes a background job.
@@ -140,6 +208,9 @@ impl fmt::Display for SenderMark {
         self.processes.iter().try_for_each(|it| {
             let number = (it.delay << 9) | (u64::from(it.is_background) << 8) | u64::from(it.id);
             write!(f, ".{number:x}")
+        })?;
+        self.command.map_or(Ok(()), |MarkedCommand { id, continues }| {
+            write!(f, ".+{:x}", ((id << 1) | u64::from(continues)) << PROCESS_BITS)
         })
     }
 }
@@ -157,14 +228,32 @@ pub(crate) fn are_marks(text: &str) -> bool {
 
 /// Splits a recorded request into its JSON with its summary, its marks, and its user's name.
 pub(crate) fn split_sender(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
+    let (request, fields, name) = split_trailer(payload);
+    let marks = fields.and_then(|fields| fields.split('#').next());
+    (request, marks.filter(|marks| !marks.is_empty()), name)
+}
+
+/// The text of a recorded request's [`RequestRecord`], if it has one.
+pub(crate) fn find_record(payload: &[u8]) -> Option<&str> {
+    // A baton has only hex digits.
+    split_trailer(payload).1?.split('#').skip(1).find(|field| field.starts_with(record::PREFIX))
+}
+
+/// Adds a record to a recorded request, before the name of its user.
+pub(crate) fn insert_record(payload: &mut Vec<u8>, record: &RequestRecord) {
+    let (_, fields, name) = split_trailer(payload);
+    let start: &[u8] = if fields.is_some() { &[] } else { &MARKS_START };
+    let end = payload.len() - name.map_or(0, |name| name.len() + 1);
+    payload.splice(end..end, [start, format!("#{record}").as_bytes()].concat());
+}
+
+/// Returns the JSON with its summary, the fields that `#` separates, and the user's name.
+fn split_trailer(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
     let (request, name) = memchr::memchr(0, payload)
         .map_or((payload, None), |at| (&payload[..at], Some(&payload[at + 1..])));
     let start = memchr::memrchr(SUMMARY_MARK, request).unwrap_or(request.len());
     match request[start..].strip_prefix(&MARKS_START) {
-        Some(text) => {
-            let marks = str::from_utf8(text).ok().and_then(|text| text.split('#').next());
-            (&request[..start], marks.filter(|marks| !marks.is_empty()), name)
-        }
+        Some(text) => (&request[..start], Some(str::from_utf8(text).unwrap_or_default()), name),
         None => (request, None, name),
     }
 }
@@ -182,10 +271,24 @@ mod tests {
                 let mut payload = request.to_vec();
                 WriteSender { name: name.map(From::from), marks: marks.map(From::from) }
                     .append_with(name.and(Some(7)), &mut payload);
+                assert_eq!(find_record(&payload), None);
+                insert_record(&mut payload, &RequestRecord::parse("v1q 0:u").unwrap());
+                assert_eq!(find_record(&payload), Some("v1q 0:u"));
                 assert_eq!(split_sender(&payload), (request, marks, name.map(str::as_bytes)));
             }
         }
         assert!(are_marks(",a.1,") && !are_marks("a\0ann") && !are_marks(&"a,".repeat(2000)));
+    }
+
+    #[test]
+    fn all_requests_of_a_command_have_its_id() {
+        let parse = |text| SenderMark::parse(text).unwrap();
+        let [first, second] = ["a.301.+400", "a.301.+600"].map(parse);
+        assert!(first.command() == second.command() && second.continues() && !first.continues());
+        assert_eq!(second.to_string(), "a.301.+600");
+        for other in ["a.301.+800", "a.302.+400", "b.301.+400", "a.301"] {
+            assert_ne!(parse(other).command(), first.command(), "{other}");
+        }
     }
 
     #[test]

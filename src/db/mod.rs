@@ -62,6 +62,7 @@ mod export;
 mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+pub(crate) mod history;
 pub(crate) mod keys;
 mod legacy;
 pub(crate) mod locks;

@@ -31,6 +31,7 @@ use super::write::changes::ChainChecksum;
 use super::write::drafting::OpenDraft;
 use super::write_back::WriteBack;
 use crate::command::Stamp;
+use crate::command::sender::WriteSender;
 use crate::os;
 use crate::raft::EntryId;
 use crate::storage::durable;
@@ -148,7 +149,7 @@ impl StateMachine {
         stamp: Stamp,
         file: &Path,
     ) -> Result<Result<(), String>, Fault> {
-        self.replace_next(self.standing_after(id, stamp), stamp, file)
+        self.replace_next(self.standing_after(id, stamp), stamp, file, &WriteSender::default())
     }
 
     /// Like `replace`, with the position `after` the next entry.
@@ -157,10 +158,11 @@ impl StateMachine {
         after: Standing,
         stamp: Stamp,
         file: &Path,
+        sender: &WriteSender,
     ) -> Result<Result<(), String>, Fault> {
         let id = after.applied;
         self.assert_follows(id, 1);
-        let replaced = self.replace_as(after, file)?;
+        let replaced = self.replace_as(after, file, sender)?;
         if replaced.is_err() {
             self.advance(id, Some(stamp), false);
         }
@@ -173,11 +175,12 @@ impl StateMachine {
         &mut self,
         mut after: Standing,
         file: &Path,
+        sender: &WriteSender,
     ) -> Result<Result<(), LoadError>, Fault> {
         // All nodes now have identical files, so a new chain can start.
         after.chain = Some(ChainChecksum::begun_by(after.applied).0);
         let old = self.checkpoint(UNDO_TIMEOUT)?;
-        self.record_load(file, &after);
+        self.record_load(file, &after, sender);
         let replaced = replace::replace(&mut self.marked, Some(&old), file, after.clone());
         if replaced.is_err() && self.past.is_on() {
             self.settle_past();

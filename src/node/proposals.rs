@@ -108,8 +108,10 @@ const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 /// The conditions under which a queued write is dropped instead of run.
 #[derive(Clone, Default)]
 pub(crate) struct WriteOptions {
-    /// Who has sent a script. A batch has it in its payload.
-    pub(crate) script_sender: Option<WriteSender>,
+    /// Who has sent a script or a database file. A batch has it in its payload.
+    pub(crate) upload_sender: Option<WriteSender>,
+    /// Whether it is a batch of the queue, which may hold several requests.
+    pub(crate) is_queued: bool,
     /// The request is dropped if it still waits to run then.
     pub(crate) begin_by: Option<Instant>,
     /// When the request arrived, and whether its client has gone.

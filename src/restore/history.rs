@@ -3,7 +3,7 @@
 use super::log_file::FileDefect;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
-use crate::command::history::{self, LoggedStatement};
+use crate::db::history::{self, LoggedStatement};
 
 impl Archive {
     /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
 use super::moment::Point;
-use crate::command::history::LoggedStatement;
+use crate::db::history::LoggedStatement;
 use crate::util::clock_record::ClockRecord;
 
 /// A page of `/db/history`.

@@ -1,18 +1,20 @@
 //! Decides by the recorded senders which write is the caller's last one, or that this is not known.
 //!
-//! The text of a statement never decides. It only keeps a cron job's runs from filling a list.
-//!
-//! Pipes, wrappers and `sudo` belong to their caller. The write is not known in these cases:
+//! A caller that has set `QUORLITE_CALLER` gets the newest write with the same name. For any other
+//! caller, the processes in the marks decide, because released scripts depend on that. Pipes,
+//! wrappers and `sudo` then belong to their caller, and the write is not known in these cases:
 //!
 //! * All writes of this script have failed or changed nothing. The leader knows of a failed write
 //!   only while it is among those of its last 128 senders.
 //! * This terminal has not written, and there may be several senders.
 //! * Another program has written since, and may have been the caller's `curl`.
+//! * Another terminal has written since, and that is no routine write (see `other_sessions`).
 //! * Two of the caller's commands ran at once, or the last one was started with `&`.
-//! * A later request counted no row in a shared entry. A trigger may have run.
+//! * A later request in a shared entry counted no row, and its triggers may have written.
 
+use super::other_sessions::OtherSessions;
 use super::sql::RevertTarget;
-use crate::command::sender::SenderMark;
+use crate::command::sender::{CommandId, SenderMark};
 
 /// Writes that a doubt lists. With their commands, they fit on a screen.
 const LISTED_MAX: usize = 8;
@@ -25,12 +27,15 @@ const NONE_IS_OWN: &str = "no write is known to be the last one of this terminal
     the newest may be an application's";
 
 /// A request that may have changed data, and is not another user's.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct FoundWrite {
     pub(super) target: RevertTarget,
     pub(super) time: i64,
     pub(super) line: String,
+    /// Equal for requests that differ only in their values.
     pub(super) kind: u64,
+    pub(super) inserts_one_row: bool,
+    pub(super) is_load: bool,
     /// What it has taken back.
     pub(super) reverted: Option<RevertTarget>,
     pub(super) mark: Option<SenderMark>,
@@ -48,6 +53,7 @@ pub(super) struct WriteCandidates {
     begun_last: Option<FoundWrite>,
     /// Writes that may or may not be the caller's.
     uncertain: Vec<FoundWrite>,
+    pub(super) other_sessions: OtherSessions,
     /// Writes in the background of the caller's session.
     jobs: Vec<FoundWrite>,
     /// The nearness of the innermost script around the caller that has tried to write.
@@ -58,18 +64,28 @@ pub(super) struct WriteCandidates {
 }
 
 impl WriteCandidates {
-    pub(super) fn of(caller: Option<SenderMark>) -> Self {
+    pub(super) fn new(caller: Option<SenderMark>) -> Self {
         Self { caller, ..Self::default() }
     }
 
-    pub(super) fn note(&mut self, found: &FoundWrite) {
+    pub(super) fn note(&mut self, found: &FoundWrite, is_reverted: bool) {
+        if self.is_named() {
+            if self.own.is_none() && (self.may_be_own(found) || found.is_load) {
+                self.own = Some(found.clone());
+            }
+            return;
+        }
         if !self.of_each.iter().any(|newer| newer.follows(found)) {
             self.may_have_several_senders |= !self.of_each.is_empty();
             list(&mut self.of_each, found);
         }
         let nearness = self.nearness(found);
         match (&self.caller, &found.mark) {
-            (Some(_), Some(_)) if nearness.is_none() => {}
+            (Some(_), Some(_)) if nearness.is_none() => {
+                if found.has_callers_name && !is_reverted {
+                    self.other_sessions.note(found);
+                }
+            }
             (Some(caller), Some(mark)) => {
                 if !mark.is_foreground_for(caller) {
                     list(&mut self.jobs, found);
@@ -114,6 +130,12 @@ impl WriteCandidates {
             return Some((all, Some(NONE_IS_OWN)));
         }
         all.extend(self.begun_last.iter().filter(|it| self.outranks(it, chosen)).chain(later));
+        for (other, is_routine) in self.other_sessions.after(chosen) {
+            let is_new = all.iter().all(|listed| !listed.has_same_command(other));
+            if !is_routine && is_new && all.len() < LISTED_MAX {
+                all.push(other);
+            }
+        }
         for job in &self.jobs {
             let marks = job.mark.as_ref().zip(chosen.mark.as_ref());
             if marks.is_some_and(|(job, own)| job.is_job_since(own))
@@ -129,8 +151,19 @@ impl WriteCandidates {
     }
 
     pub(super) fn may_be_own(&self, found: &FoundWrite) -> bool {
-        let marks = found.mark.as_ref().zip(self.caller.as_ref());
-        marks.is_none_or(|(mark, caller)| mark.is_foreground_for(caller))
+        match &found.mark {
+            Some(mark) => self.caller.is_none() || self.is_in_foreground(mark),
+            None => !self.is_named(),
+        }
+    }
+
+    /// Whether the mark is of the caller's session, and not of a background job.
+    pub(super) fn is_in_foreground(&self, mark: &SenderMark) -> bool {
+        self.caller.as_ref().is_some_and(|caller| mark.is_foreground_for(caller))
+    }
+
+    fn is_named(&self) -> bool {
+        self.caller.as_ref().is_some_and(SenderMark::is_named)
     }
 
     /// `None` unless the write is of the caller's session.
@@ -150,6 +183,19 @@ impl FoundWrite {
         (self.target.last, self.target.request) > (other.target.last, other.target.request)
     }
 
+    pub(super) fn command(&self) -> Option<CommandId> {
+        self.mark.as_ref()?.command()
+    }
+
+    fn has_same_command(&self, other: &Self) -> bool {
+        self.target == other.target || self.command().is_some() && self.command() == other.command()
+    }
+
+    /// Whether the caller of the `later` write ran this write's command before that one.
+    pub(super) fn precedes(&self, later: &Self) -> bool {
+        later.follows(self) && !self.has_same_command(later)
+    }
+
     /// Whether one terminal or script has sent the `older` write, and then this one.
     fn follows(&self, older: &Self) -> bool {
         let marks = self.mark.as_ref().zip(older.mark.as_ref());
@@ -157,7 +203,8 @@ impl FoundWrite {
     }
 }
 
-fn list(all: &mut Vec<FoundWrite>, found: &FoundWrite) {
+/// Adds a write, unless the list is full or has one of the same kind.
+pub(super) fn list(all: &mut Vec<FoundWrite>, found: &FoundWrite) {
     if all.len() < LISTED_MAX && all.iter().all(|it| it.kind != found.kind) {
         all.push(found.clone());
     }

@@ -1,123 +1,208 @@
-//! Searches the history for the write that `revert last` means.
+//! Searches the history for the command that `revert last` means.
 //!
-//! It passes over other users, other terminals, cron jobs, and jobs that were started with `&`
-//! before that write. It also passes over locks, `VACUUM`, `ANALYZE`, `REINDEX`, and writes that
-//! failed or changed nothing. It ends at the caller's last revert, and at a restore of the whole
-//! database.
+//! The search goes backwards and passes over other users, other terminals, cron jobs, and jobs that
+//! were started with `&` before that command. It also passes over locks, `VACUUM`, `ANALYZE`,
+//! `REINDEX`, and commands that failed or changed nothing, and reports the caller's own among them.
+//! It ends at the caller's last revert, and at a restore of the whole database.
 
-use super::candidates::{FoundWrite, WriteCandidates};
+use std::fmt::Write as _;
+
+use super::candidates::{FoundWrite, WriteCandidates, list};
+use super::parts::{CommandParts, CommandRequest, PARTS_MAX};
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::report::RevertReport;
-use super::requests::{self, is_idle, kind_of, line_of, target_of};
+use super::requests::{self, command_of, is_idle, kind_of, line_of, target_of};
 use super::sql::RevertTarget;
-use crate::command::history::{HistoryPage, LOAD, LoggedStatement, is_no_op, is_partial};
+use crate::command::record::StatementOutcome;
 use crate::command::sender::SenderMark;
-use crate::db::lexer;
+use crate::db::class::StatementClass;
+use crate::db::history::{HistoryPage, LoggedStatement};
 use crate::restore::local_time;
 
-/// Statements that are searched. That takes about a second.
+/// Statements that are searched, apart from those of the chosen command. That takes about a second.
 const SEARCHED_MAX: usize = 200_000;
 
-/// Behind the caller's write, the search looks for commands that ran beside it. It ends after this
-/// many statements in a row of other sessions, so that the usual case stays quick.
+/// Behind the caller's write, the search looks for commands that ran concurrently. It ends after
+/// this many statements in a row of other sessions, so that the usual case stays quick.
 const UNRELATED_MAX: usize = 10_000;
+
+const BEGINNING_IS_MISSING: &str = "the history no longer shows whether your last command wrote \
+    more before this";
 
 #[derive(Default)]
 pub(crate) struct LastWrite {
     user: Option<String>,
-    /// The commands that run beside the caller.
+    /// The commands that run concurrently with the caller.
     jobs: Vec<SenderMark>,
+    /// The commands that have recently sent SQL to this leader, the newest first.
+    attempts: Vec<SenderMark>,
     candidates: WriteCandidates,
+    parts: CommandParts,
     /// The reverts that still hold, with their entries.
     reverts: Vec<(RevertTarget, u64)>,
-    /// The newest request that may be the caller's, and that has changed nothing.
-    passed: Option<FoundWrite>,
+    /// The requests that may be the caller's and have changed nothing, the newest first.
+    skipped: Vec<FoundWrite>,
+    searched: usize,
     unrelated: usize,
+    /// Whether a request shows that the chosen command began after it.
+    has_seen_beginning: bool,
 }
 
 impl LastWrite {
-    pub(crate) fn of(
+    /// The `attempts` have tried to write, whether or not the history shows that.
+    pub(crate) fn new(
         user: Option<String>,
         mark: Option<SenderMark>,
         jobs: Vec<SenderMark>,
+        attempts: impl Iterator<Item = SenderMark>,
     ) -> Self {
-        Self { user, jobs, candidates: WriteCandidates::of(mark), ..Self::default() }
+        let mut candidates = WriteCandidates::new(mark);
+        let attempts: Vec<_> = attempts.map(|mark| mark.with_jobs(&jobs)).collect();
+        attempts.iter().for_each(|mark| candidates.note_attempt(mark));
+        Self { user, jobs, attempts, candidates, ..Self::default() }
     }
 
-    /// These senders have tried to write, whether or not the history shows that.
-    pub(crate) fn with_attempts(mut self, marks: impl Iterator<Item = SenderMark>) -> Self {
-        marks.for_each(|mark| self.candidates.note_attempt(&mark.with_jobs(&self.jobs)));
-        self
-    }
-
-    /// Notes the choice and any doubt in the `report`.
+    /// Returns the newest part of the command. Notes the choice, the other parts and any doubt in
+    /// the `report`.
     pub(crate) fn find<E>(
         mut self,
         report: &mut RevertReport,
         mut page: impl FnMut(u64) -> Result<HistoryPage, E>,
     ) -> Result<RevertTarget, RevertFailure<E>> {
-        let (mut last, mut searched) = (u64::MAX, 0);
-        while last > 0 && searched < SEARCHED_MAX {
+        let mut last = u64::MAX;
+        while last > 0 && self.searched < SEARCHED_MAX && self.needs_older_entries() {
             let (mut changes, next, has_more) = page(last).map_err(RevertFailure::Host)?;
             changes.reverse();
             let mut entries = changes.chunk_by(|one, other| one.entry == other.entry).rev();
-            if !entries.all(|entry| self.note_entry(entry)) || !has_more {
+            if !entries.all(|entry| self.note_entry(entry)) {
                 break;
             }
-            (last, searched) = (next, searched + changes.len());
+            self.has_seen_beginning |= next == 0;
+            last = if has_more { next } else { 0 };
         }
-        self.candidates.may_have_several_senders |= searched >= SEARCHED_MAX;
+        self.candidates.may_have_several_senders |= self.searched >= SEARCHED_MAX;
         Ok(self.conclude(report)?)
     }
 
-    /// Returns whether older entries matter.
+    fn needs_older_entries(&self) -> bool {
+        let Some(own) = &self.candidates.own else { return true };
+        self.unrelated < UNRELATED_MAX
+            || self.may_have_older_writes(own)
+            || self.candidates.other_sessions.after(own).iter().any(|(_, is_routine)| !is_routine)
+    }
+
+    fn may_have_older_writes(&self, own: &FoundWrite) -> bool {
+        let writes = own.command().and_then(|command| self.parts.get(command));
+        !self.has_seen_beginning && writes.is_some_and(|writes| writes.continues)
+    }
+
+    /// Returns whether older entries can be reverted.
     fn note_entry(&mut self, statements: &[LoggedStatement]) -> bool {
         self.unrelated += statements.len();
         let all = statements.chunk_by(LoggedStatement::is_of_same_request);
-        let is_shared = all.clone().filter(|it| !is_idle(it, true)).count() > 1;
+        let writes = all.clone().filter(|request| is_listed_write(request));
+        let commands: Vec<_> = writes.map(command_of).collect();
+        let is_shared = commands.windows(2).any(|pair| pair[0].is_none() || pair[0] != pair[1]);
         all.rev().for_each(|request| self.note_request(request, is_shared));
-        statements[0].sql != LOAD
-            && (self.candidates.own.is_none() || self.unrelated < UNRELATED_MAX)
+        !statements[0].is_load()
     }
 
     fn note_request(&mut self, request: &[LoggedStatement], is_shared: bool) {
-        let (first, target) = (&request[0], target_of(request));
-        let is_unchanged = first.is_unchanged || is_idle(request, true) || is_upkeep(request);
-        let reverted = RevertTarget::of_comment(&first.sql).map(|it| it.0);
-        if !is_unchanged && self.reverted_by(target).is_none() {
-            self.reverts.extend(reverted.map(|it| (it, target.last)));
+        let (first, effect) = (&request[0], effect_of(request, is_shared));
+        let mut found = self.identify(request, is_shared);
+        if effect != RequestEffect::None && self.reverted_by(target_of(request)).is_none() {
+            self.reverts.extend(found.reverted.map(|target| (target, first.entry)));
         }
         let users = self.user.as_deref().zip(first.user.as_deref());
-        if users.is_some_and(|(own, other)| own != other) || requests::is_of_locks(request) {
-            return;
+        let is_of_other_user = users.is_some_and(|(own, other)| own != other) && !first.is_load();
+        if !is_of_other_user && !requests::is_of_locks(request) {
+            found.line = line_of(request).replace('\n', " ");
+            (found.kind, found.inserts_one_row) = (kind_of(request), inserts_one_row(request));
+            self.note_candidate(&found, request, effect);
         }
-        let found = FoundWrite {
+        let own = self.candidates.own.as_ref();
+        let is_chosen =
+            found.command().is_some() && own.is_some_and(|own| own.command() == found.command());
+        self.searched += if is_chosen { 0 } else { request.len() };
+        self.note_part(&found, request, effect, is_chosen);
+        if let Some(own) = &self.candidates.own {
+            // A file ends the search, so only its sender shows whether the command began earlier.
+            let precedes = found.precedes(own) || first.is_load();
+            self.has_seen_beginning = !is_chosen && (self.has_seen_beginning || precedes);
+        }
+    }
+
+    /// Leaves out what needs the lexer, because most requests are an application's.
+    fn identify(&self, request: &[LoggedStatement], is_shared: bool) -> FoundWrite {
+        let (first, target) = (&request[0], target_of(request));
+        let mark = first.sender.as_deref().and_then(SenderMark::parse);
+        let is_by_caller =
+            if self.user.is_some() { first.user.is_some() } else { first.is_by_client };
+        FoundWrite {
             target: if is_shared { target } else { RevertTarget { request: None, ..target } },
             time: first.unix_ms,
-            line: line_of(request).replace('\n', " "),
-            kind: kind_of(request),
-            reverted,
-            mark: first
-                .sender
-                .as_deref()
-                .and_then(SenderMark::parse)
-                .map(|it| it.with_jobs(&self.jobs)),
-            has_callers_name: users.is_some() || self.user.is_none() && first.is_by_client,
-        };
-        if self.candidates.nearness(&found).is_some() {
+            is_load: first.is_load(),
+            reverted: RevertTarget::reverted_by(first).map(|(target, _)| target),
+            mark: mark.map(|mark| mark.with_jobs(&self.jobs)),
+            has_callers_name: is_by_caller && !first.is_load(),
+            ..FoundWrite::default()
+        }
+    }
+
+    fn note_candidate(
+        &mut self,
+        found: &FoundWrite,
+        request: &[LoggedStatement],
+        effect: RequestEffect,
+    ) {
+        let is_of_session = self.candidates.nearness(found).is_some();
+        if is_of_session {
             self.unrelated = 0;
         }
-        // A trigger may have worked for a request that has counted no row. That is known only if
-        // it is the only writer of its entry.
-        let is_uncounted = is_shared && request.iter().all(|it| it.has_failed || is_no_op(it));
-        match (is_unchanged, is_uncounted) {
-            (false, false) => self.candidates.note(&found),
-            _ if !self.candidates.may_be_own(&found) => {}
-            (false, true) => self.candidates.note_uncertain(&FoundWrite {
-                line: format!("{} (counted no row, but a trigger may have run)", found.line),
-                ..found
-            }),
-            (true, _) => self.passed = self.passed.take().or(Some(found)),
+        let has_failed =
+            || request.iter().any(|text| text.has_outcome(StatementOutcome::is_undone));
+        let annotated =
+            |note| FoundWrite { line: format!("{} ({note})", found.line), ..found.clone() };
+        match effect {
+            RequestEffect::Changed => {
+                self.candidates.note(found, self.reverted_by(found.target).is_some());
+            }
+            _ if !self.candidates.may_be_own(found) => {}
+            RequestEffect::Uncertain => self
+                .candidates
+                .note_uncertain(&annotated("counted no row, but a trigger may have run")),
+            RequestEffect::None if has_failed() => {
+                if is_of_session || request[0].attempt.is_none() {
+                    list(&mut self.skipped, &annotated("failed or was rolled back"));
+                }
+            }
+            RequestEffect::None if request[0].attempt.is_none() => list(&mut self.skipped, found),
+            RequestEffect::None => {}
+        }
+    }
+
+    fn note_part(
+        &mut self,
+        found: &FoundWrite,
+        request: &[LoggedStatement],
+        effect: RequestEffect,
+        is_chosen: bool,
+    ) {
+        let is_unchanged_lock = requests::is_of_locks(request) && request[0].is_unchanged;
+        if !is_listed_write(request) || is_unchanged_lock || found.is_load {
+            return;
+        }
+        let Some((mark, command)) = found.mark.as_ref().zip(found.command()) else {
+            return self.parts.interrupt();
+        };
+        let is_write = request.iter().any(|text| text.has_outcome(StatementOutcome::is_write));
+        // A VACUUM at the end of the command is no part of it.
+        if is_write || self.parts.get(command).is_some() {
+            let (target, continues) = (found.target, mark.continues());
+            let has_changed = effect == RequestEffect::Changed;
+            self.parts.note(CommandRequest { command, target, has_changed, continues }, is_chosen);
+        } else {
+            self.parts.interrupt();
         }
     }
 
@@ -125,72 +210,193 @@ impl LastWrite {
         self.reverts.iter().copied().find(|(reverted, _)| reverted.overlaps(target))
     }
 
+    /// What the command of a write has changed, the newest part first.
+    fn parts_of<'s>(&'s self, found: &'s FoundWrite) -> &'s [RevertTarget] {
+        let writes = found.command().and_then(|command| self.parts.get(command));
+        let parts = writes.map(|writes| writes.parts.as_slice()).unwrap_or_default();
+        let has_write = parts.iter().any(|part| part.overlaps(found.target));
+        if has_write { parts } else { std::slice::from_ref(&found.target) }
+    }
+
     fn conclude(&self, report: &mut RevertReport) -> Result<RevertTarget, RevertRefusal> {
         let (all, doubt) =
-            self.candidates.choose(self.passed.as_ref()).ok_or(RevertRefusal::NoLastWrite)?;
-        if let Some(why) = doubt {
-            let lines = all.iter().map(|it| format!("\n  {}: {}", it.target, it.line));
+            self.candidates.choose(self.skipped.first()).ok_or(RevertRefusal::NoLastWrite)?;
+        let chosen = all[0];
+        let lacks_beginning = self.may_have_older_writes(chosen) && self.unrelated < UNRELATED_MAX;
+        if let Some(why) = doubt.or(lacks_beginning.then_some(BEGINNING_IS_MISSING)) {
+            let lines = all.iter().map(|found| match self.parts_of(found) {
+                [only] => format!("\n  {only}: {}", found.line),
+                parts => format!("\n  {}: {} (the last part of its command)", parts[0], found.line),
+            });
             report.doubt = Some(format!("{why}. You may mean:{}", lines.collect::<String>()));
-            report.candidates = all.iter().map(|it| self.revertible(it).ok()).collect();
+            report.candidates = all.iter().map(|found| self.revertible(found).ok()).collect();
         }
-        let (target, time) = (self.revertible(all[0])?, local_time(all[0].time));
+        let (target, parts) = (self.revertible(chosen)?, self.parts_of(chosen));
+        if parts.len() > PARTS_MAX {
+            return Err(RevertRefusal::TooManyParts { first: parts[parts.len() - 1].first });
+        }
+        report.earlier_parts = parts[1..].to_vec();
         let whose = if self.candidates.own.is_some() { "your" } else { "one sender's" };
+        let time = local_time(chosen.time);
         report.choice = format!("{whose} last write that changed data is {target} of {time}");
-        if let Some(later) = self.passed.as_ref().filter(|it| it.is_after(all[0])) {
-            let FoundWrite { target, line, .. } = later;
-            report.choice += &format!("\nthis later one changed nothing: {target}: {line}");
+        if parts.len() > 1 {
+            let (count, first) = (parts.len(), parts[parts.len() - 1].first);
+            write!(report.choice, "\nits command wrote {count} parts from entry {first} on, with other writes between them")
+                .expect("a String takes everything");
         }
+        let skipped = self.describe_skipped(chosen);
+        report.has_skipped = !skipped.is_empty();
+        report.choice += &skipped;
         Ok(target)
+    }
+
+    /// One line for each later command that the user might have expected `last` to mean.
+    fn describe_skipped(&self, chosen: &FoundWrite) -> String {
+        let is_other = |command| chosen.command().is_none_or(|own| command != Some(own));
+        let later = self.skipped.iter().filter(|found| found.is_after(chosen));
+        let mut lines: Vec<_> = (later.filter(|found| is_other(found.command())))
+            .map(|found| {
+                format!("\nthis later one changed nothing: {}: {}", found.target, found.line)
+            })
+            .collect();
+        // A transaction that a session rolls back leaves no entry.
+        let mut attempts = self.attempts.iter().take_while(|mark| is_other(mark.command()));
+        let is_own = |mark: &SenderMark| self.candidates.is_in_foreground(mark);
+        if lines.is_empty() && chosen.command().is_some() && attempts.any(is_own) {
+            lines.push("\na later command of this terminal or script changed no data".to_owned());
+        }
+        let others = self.candidates.other_sessions.after(chosen);
+        if let Some((found, _)) = others.iter().find(|(_, is_routine)| *is_routine) {
+            let FoundWrite { target, line, .. } = found;
+            lines.push(format!(
+                "\nthis later one is from another terminal or job: {target}: {line}"
+            ));
+        }
+        lines.concat()
     }
 
     /// A command that is repeated must neither go further back nor bring the mistake back.
     fn revertible(&self, found: &FoundWrite) -> Result<RevertTarget, RevertRefusal> {
         let target = found.target;
-        match found.reverted.map(|it| (it, target.last)).or_else(|| self.reverted_by(target)) {
+        let own_revert = found.reverted.map(|reverted| (reverted, target.last));
+        match own_revert.or_else(|| self.reverted_by(target)) {
             Some((target, by)) => Err(RevertRefusal::LastIsReverted { target, by }),
-            None if found.line == LOAD => Err(RevertRefusal::IsLoad(target.last)),
-            None => Ok(target),
+            None if found.is_load => Err(RevertRefusal::IsLoad(target.last)),
+            None => Ok(self.parts_of(found)[0]),
         }
     }
 }
 
-/// Whether a request changes pages, but no row and no definition.
-fn is_upkeep(request: &[LoggedStatement]) -> bool {
-    request.iter().all(|statement| {
-        let mut tokens = lexer::non_blank(&statement.sql);
-        let verbs = ["vacuum", "analyze", "reindex"];
-        tokens.next().is_some_and(|first| verbs.iter().any(|it| first.is_word(it)))
-            && tokens.skip_while(|it| !it.is_sign(";")).all(|it| it.is_sign(";"))
-            && !is_partial(&statement.sql)
-    })
+/// What a request has done to rows and definitions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestEffect {
+    None,
+    /// It counted no row in a shared entry, and nothing shows whether a trigger has written.
+    Uncertain,
+    Changed,
+}
+
+fn effect_of(request: &[LoggedStatement], is_shared: bool) -> RequestEffect {
+    let may_have_fired_trigger = |text: &LoggedStatement| {
+        text.has_outcome(|outcome| match outcome {
+            StatementOutcome::Unmatched => !text.is_recorded(),
+            outcome => outcome == StatementOutcome::Aborted,
+        })
+    };
+    if request[0].is_unchanged {
+        RequestEffect::None
+    } else if request.iter().any(LoggedStatement::may_have_changed) {
+        RequestEffect::Changed
+    } else if !request.iter().any(may_have_fired_trigger) {
+        RequestEffect::None
+    } else if is_shared {
+        RequestEffect::Uncertain
+    } else {
+        // The entry has changed, and no other request can have done that.
+        RequestEffect::Changed
+    }
+}
+
+fn inserts_one_row(request: &[LoggedStatement]) -> bool {
+    let statements = request.iter().flat_map(LoggedStatement::statements);
+    let mut writes = statements.filter(|statement| statement.outcome.is_write());
+    let (first, second) = (writes.next(), writes.next());
+    let is_insert = |sql| StatementClass::of(sql) == StatementClass::Insert;
+    second.is_none() && first.is_some_and(|only| only.rows == Some(1) && is_insert(only.sql))
+}
+
+/// Whether a revert of its entry would count the request as one that it reverts.
+fn is_listed_write(request: &[LoggedStatement]) -> bool {
+    request[0].attempt.is_none() && !is_idle(request, true)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
+    /// Searches these requests, which are given from the oldest to the newest.
+    fn find(requests: &[Value], user: Option<&str>, mark: &str) -> Option<(String, RevertReport)> {
+        let all = requests.iter().rev().cloned().collect();
+        let all: Vec<LoggedStatement> = serde_json::from_value(all).unwrap();
+        let (mut report, older) = (RevertReport::default(), all.last()?.entry - 1);
+        let (user, mark) = (user.map(str::to_owned), SenderMark::parse(mark));
+        let search = LastWrite::new(user, mark, Vec::new(), std::iter::empty());
+        let target = search.find(&mut report, |_| Ok::<_, ()>((all.clone(), older, false))).ok()?;
+        let request = target.request.map(|number| format!("/{number}")).unwrap_or_default();
+        Some((target.numbers() + &request, report))
+    }
+
+    fn write(entry: u64, sender: &str, sql: &str) -> Value {
+        json!({ "entry": entry, "by_client": true, "sender": sender, "sql": sql, "rows": 1 })
+    }
+
     #[test]
     fn a_user_gets_the_own_request_of_a_shared_entry() {
-        let request = |number: u64, user: &str, rows: u64| {
+        let request = |number: usize, user: &str, rows: u64| {
             let sql = "DELETE FROM t";
             json!({ "entry": 7, "request": number, "user": user, "rows": rows, "sql": sql })
         };
         let lock = json!({ "entry": 8, "user": "ann", "sql": "DELETE FROM quorlite_locks" });
-        let all = vec![lock, request(3, "ann", 0), request(2, "app", 1), request(1, "ann", 1)];
-        let all: Vec<LoggedStatement> = serde_json::from_value(all.into()).unwrap();
-        let find = |user: &str| {
-            let mut report = RevertReport::default();
-            let page = |_| Ok::<_, ()>((all.clone(), 6, false));
-            LastWrite::of(Some(user.into()), None, Vec::new())
-                .find(&mut report, page)
-                .map(|it| (it, report.doubt))
+        let mut all = [request(1, "ann", 1), request(2, "app", 1), request(3, "ann", 0), lock];
+        let (target, report) = find(&all, Some("ann"), "").unwrap();
+        assert_eq!(target, "7/1");
+        assert!(report.doubt.unwrap().contains("counted no row"));
+        assert_eq!(find(&all, Some("app"), "").unwrap().1.doubt, None);
+        assert!(find(&all, Some("bob"), "").is_none());
+        // The record shows that no trigger has run.
+        (all[2]["origin"], all[2]["outcomes"]) =
+            (json!("request"), json!([{ "outcome": "unmatched" }]));
+        assert_eq!(find(&all, Some("ann"), "").unwrap().1.doubt, None);
+    }
+
+    #[test]
+    fn a_command_whose_beginning_is_forgotten_is_not_reverted_unasked() {
+        let doubt = |first| {
+            let all = [write(7, first, "DELETE FROM a"), write(8, "a.200.+200", "DELETE FROM b")];
+            let (target, report) = find(&all, None, "a.400.+0").unwrap();
+            (target, report.doubt.is_some())
         };
-        let (target, doubt) = find("ann").unwrap();
-        assert_eq!(target, RevertTarget::entry(7, Some(1)));
-        assert!(doubt.unwrap().contains("counted no row"));
-        assert_eq!(find("app").unwrap().1, None);
-        assert!(find("bob").is_err());
+        assert_eq!(doubt("a.200.+0"), ("7..8".to_owned(), false));
+        assert_eq!(doubt("a.200.+200"), ("7..8".to_owned(), true));
+        assert_eq!(doubt("a.1.+0"), ("8".to_owned(), false));
+    }
+
+    #[test]
+    fn only_routine_writes_of_other_sessions_are_ignored() {
+        let has_doubt = |earlier: [&str; 2], later: &str| {
+            let own = write(2, "a.200.+0", "DELETE FROM a");
+            let all = [write(1, earlier[0], earlier[1]), own, write(3, "b.+200", later)];
+            let (target, report) = find(&all, None, "a.400.+0").unwrap();
+            assert_eq!((target.as_str(), report.has_skipped), ("2", report.doubt.is_none()));
+            report.doubt.is_some()
+        };
+        let beat = "UPDATE beat SET at = 1";
+        assert!(has_doubt(["c.+0", "DELETE FROM b"], beat));
+        assert!(has_doubt(["a.1.+0", beat], beat), "the caller's own write is no routine");
+        assert!(!has_doubt(["c.+0", "UPDATE beat SET at = 2"], beat));
+        assert!(!has_doubt(["b.+0", beat], beat), "the same command ran before");
+        assert!(!has_doubt(["c.+0", beat], "INSERT INTO reading VALUES(1)"));
     }
 }

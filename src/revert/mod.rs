@@ -11,12 +11,16 @@
 //! | `requests` | the requests of an entry or a range, and whether they belong together |
 //! | `last_write` | finds the caller's last write in the history; pure |
 //! | `candidates` | decides by the senders which write that is; pure |
+//! | `other_sessions` | which writes of other terminals make that choice uncertain; pure |
+//! | `parts` | the entries that one client command has written; pure |
 //! | `report` | what the user is shown, and what the client and a node exchange |
 //! | `refusal` | why a revert ends early |
 //! | `sql/` | writes the script, for a revert and for a restore of tables |
 
 mod candidates;
 mod last_write;
+mod other_sessions;
+mod parts;
 mod refusal;
 mod rehearsal;
 mod report;

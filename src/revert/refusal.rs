@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::parts::PARTS_MAX;
 use super::sql::{RevertError, RevertTarget};
 use crate::db::past::PastError;
 use crate::restore::store::ArchiveError;
@@ -53,6 +54,12 @@ pub(crate) enum RevertRefusal {
         restore_table(*.first)
     )]
     Mixed { lines: String, first: u64 },
+    #[error(
+        "other writes split your last command into more than {PARTS_MAX} parts, from entry {first} \
+         on. {} sets a whole table back",
+        restore_table(*.first)
+    )]
+    TooManyParts { first: u64 },
     #[error("no recent write of yours has changed data; quorlite history lists all writes")]
     NoLastWrite,
     #[error(

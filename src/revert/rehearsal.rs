@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{RevertError, RevertPlan, RevertTarget};
-use crate::command::history::LoggedStatement;
+use crate::db::history::LoggedStatement;
 
 pub(super) struct RevertRehearsal {
     pub(super) target: RevertTarget,
@@ -86,7 +86,7 @@ impl RevertRehearsal {
                 if counts {
                     note(&change);
                 }
-                counts |= change.sql.starts_with(&comment);
+                counts |= change.own_comment() == Some(&comment);
             })?;
             following.iter().for_each(note);
             Ok(())

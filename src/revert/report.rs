@@ -18,6 +18,12 @@ use crate::restore::Point;
 pub(crate) struct RevertReport {
     /// `None` until the last write is found.
     pub(crate) target: Option<RevertTarget>,
+    /// The other parts of the last command, the newest first. Other writes lie between them.
+    pub(crate) earlier_parts: Vec<RevertTarget>,
+    /// Whether `choice` names later commands that were not chosen.
+    pub(crate) has_skipped: bool,
+    /// The entry that the revert itself has written, if that is known.
+    pub(crate) revert_entry: Option<u64>,
     /// How the last write was chosen.
     pub(crate) choice: String,
     /// Why the caller may mean another write than that.

@@ -9,10 +9,11 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::{Value, json};
 
 use super::sql::RevertTarget;
-use crate::command::history::{LoggedStatement, is_bookkeeping};
+use crate::command::record::StatementOutcome;
+use crate::command::sender::{CommandId, SenderMark};
+use crate::db::history::LoggedStatement;
 use crate::db::lexer::{self, Kind};
 use crate::db::locks;
-use crate::db::part::own_comment;
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.
 const NAMED_MAX: usize = 20;
@@ -26,6 +27,8 @@ pub(crate) struct RevertedRequests {
     repeats: Vec<RequestRepeats>,
     /// The requests of a range that are of further kinds.
     unnamed: usize,
+    /// The first two different commands that have sent requests. `None` is an unknown one.
+    commands: Vec<Option<CommandId>>,
 }
 
 struct RequestRepeats {
@@ -41,7 +44,9 @@ impl RevertedRequests {
         may_hide_changes: bool,
     ) -> Self {
         requests.retain(|request| !is_idle(request, may_hide_changes));
-        Self { requests, ..Self::default() }
+        let mut all = Self::default();
+        requests.iter().for_each(|request| all.note_command(request));
+        Self { requests, ..all }
     }
 
     /// Counts a request of a range. The newest must come first. One that changed nothing counts
@@ -50,6 +55,7 @@ impl RevertedRequests {
         if is_idle(&request, may_hide_changes) || is_of_locks(&request) && request[0].is_unchanged {
             return;
         }
+        self.note_command(&request);
         let (kind, entry) = (kind_of(&request), target_of(&request).first);
         if let Some(known) = self.repeats.iter_mut().find(|it| it.kind == kind) {
             (known.count, known.entries.first) = (known.count + 1, entry);
@@ -62,8 +68,16 @@ impl RevertedRequests {
         }
     }
 
+    fn note_command(&mut self, request: &[LoggedStatement]) {
+        let command = command_of(request);
+        if self.commands.len() < 2 && !self.commands.contains(&command) {
+            self.commands.push(command);
+        }
+    }
+
+    /// Whether the requests may be of different people.
     pub(crate) fn is_shared(&self) -> bool {
-        self.requests.len() > 1
+        self.requests.len() > 1 && !matches!(self.commands[..], [Some(_)])
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -108,16 +122,17 @@ impl RevertedRequests {
 /// the one that the user means. A trigger can keep work of a statement that failed, so the caller
 /// says whether the schema `may_hide_changes`.
 pub(super) fn is_idle(request: &[LoggedStatement], may_hide_changes: bool) -> bool {
-    request.iter().all(|statement| {
-        let sql = statement.sql.trim().to_ascii_lowercase();
-        let is_undone = statement.has_failed && !sql.contains("fail");
-        let counts_none = !may_hide_changes && is_undone;
-        // The outcome of a text is that of its last statement.
-        let is_single = !sql.trim_end_matches(';').contains(';');
-        statement.is_rolled_back
-            || is_bookkeeping(statement)
-            || (is_single && (counts_none || sql.starts_with("select")))
-    })
+    let may_have_worked = |outcome: StatementOutcome| {
+        outcome.is_write()
+            || outcome == StatementOutcome::Maintenance
+            || outcome == StatementOutcome::Aborted && may_hide_changes
+    };
+    request.iter().all(|text| text.is_bookkeeping() || !text.has_outcome(may_have_worked))
+}
+
+/// The client command that has sent a request, if its client said so.
+pub(super) fn command_of(request: &[LoggedStatement]) -> Option<CommandId> {
+    SenderMark::parse(request.first()?.sender.as_deref()?)?.command()
 }
 
 pub(super) fn is_of_locks(request: &[LoggedStatement]) -> bool {
@@ -153,10 +168,10 @@ pub(super) fn target_of(request: &[LoggedStatement]) -> RevertTarget {
 
 /// The beginning of a request, and its user.
 pub(super) fn line_of(request: &[LoggedStatement]) -> String {
-    let texts = request.iter().filter(|one| !is_bookkeeping(one)).map(|one| {
+    let texts = request.iter().filter(|one| !one.is_bookkeeping()).map(|one| {
         let sql = one.sql.trim_end().trim_end_matches(';');
         if one.parameters.is_empty() {
-            own_comment(sql).unwrap_or(sql).to_owned()
+            one.own_comment().unwrap_or(sql).to_owned()
         } else {
             format!("{sql} {}", one.parameters_text())
         }

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::sql::{RevertTarget, SharedEntry};
-use crate::command::history::{self, HistoryPage, LoggedStatement};
 use crate::command::{Command, Work};
 use crate::compare::Comparison;
+use crate::db::history::{self, HistoryPage, LoggedStatement};
 use crate::db::past::{LocalPast, PastKind};
 use crate::db::virtual_file::{self, ScratchCopy, VirtualDatabase};
 use crate::node::Handle;
@@ -304,7 +304,7 @@ impl NodeLog {
             for change in changes {
                 let at = change.entry;
                 log.newest = log.newest.max(at);
-                if change.sql == history::LOAD {
+                if change.is_load() {
                     log.loads.push(at);
                 }
                 if at > known {

@@ -10,8 +10,8 @@ use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{
     RemedySearch, RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget,
 };
-use crate::command::history::LoggedStatement;
 use crate::compare::report as differences;
+use crate::db::history::LoggedStatement;
 use crate::db::virtual_file::ScratchCopy;
 
 /// With `--conflicts`, a script that another write has outdated is made again. On a node that
@@ -243,7 +243,8 @@ impl PlannedRevert {
             return Ok(());
         }
         host.begin_step(&format!("writing {} rows", plan.rows()))?;
-        let previous = host.apply(&rehearsal.script)?.map(|entry| entry.saturating_sub(1));
+        report.revert_entry = host.apply(&rehearsal.script)?;
+        let previous = report.revert_entry.map(|entry| entry.saturating_sub(1));
         report.is_reverted = true;
         // Such a write may also have come just before the script.
         let holds = if rehearsal.knows(previous) {

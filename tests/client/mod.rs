@@ -30,6 +30,8 @@ pub(crate) mod pty;
 mod restore;
 mod revert;
 #[cfg(test)]
+mod revert_forms;
+#[cfg(test)]
 mod revert_replay;
 #[cfg(test)]
 mod sessions;

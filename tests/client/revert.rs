@@ -93,6 +93,33 @@ fn users_keep_their_writes_from_each_other() {
 }
 
 #[test]
+fn the_history_names_the_user_of_each_kind_of_write() {
+    let mut server = Options::default().login("ann", "secret").build();
+    let users = json!([{ "username": "ann", "password": "secret", "perms": ["all"] }]);
+    let file = server.scratch().join("users.json");
+    std::fs::write(&file, users.to_string()).unwrap();
+    server.change_flags(&["-auth", file.to_str().unwrap()]);
+    server.start();
+    server.execute(&SETUP);
+    let ann = |words: &[&str]| run(&server, &[&["-u", "ann:secret"], words].concat()).expect();
+    ann(&["backup", "a.db"]);
+    let entry = write(&server, "DELETE FROM t");
+    server.post("/db/execute?queue&wait", &json!(["INSERT INTO sales VALUES (1)"]));
+    ann(&["revert", &entry]);
+    ann(&["restore", "a.db", "--yes"]);
+    ann(&["undo", "--yes"]);
+    ann(&["restore", "--before", &entry, "--yes"]);
+    ann(&["restore", "a.db", "--delta", "--yes"]);
+    let lines = ann(&["history", "--json", "-n", "7"]);
+    let described = lines.lines().map(|line| {
+        let write: Value = serde_json::from_str(line).unwrap();
+        format!("{} {}", write["origin"], write["user"]).replace('"', "")
+    });
+    let expected = ["file", "file", "file", "file", "script", "queue", "request"];
+    assert_eq!(Vec::from_iter(described), expected.map(|origin| format!("{origin} ann")));
+}
+
+#[test]
 fn writes_of_the_shell_and_of_scripts_are_the_callers() {
     let server = shop();
     run(&server, &["execute", "INSERT INTO sales VALUES (1)"]).expect();

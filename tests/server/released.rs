@@ -12,7 +12,7 @@ use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, START_MAX, Server};
 use crate::support::{database, eventually};
 
-const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// The releases that have an archive and events.
 const WITH_ARCHIVE: &[&str] = RELEASES.split_at(1).1;
@@ -25,6 +25,9 @@ const WITH_INIT: &[&str] = RELEASES.split_at(3).1;
 
 /// The releases whose cluster keeps users, settings and targets, and that have a local past.
 const WITH_CLUSTER_STATE: &[&str] = RELEASES.split_at(4).1;
+
+/// The releases whose data has the node `corrected`.
+const WITH_CORRECTIONS: &[&str] = RELEASES.split_at(5).1;
 
 /// The releases whose data lacks the node `replayed` and its dump.
 const WITHOUT_REPLAY: [&str; 2] = ["0.3.0", "0.4.0"];
@@ -238,5 +241,31 @@ fn an_encrypted_target_gives_a_new_cluster_its_users_and_settings() {
         run_as("admin", &server, folder, &["backup", "copy.db"]).expect();
         let sql = format!("{FIRST} DELETE FROM orders");
         assert_eq!(database::contents(&folder.join("copy.db")), truth(folder, &sql));
+    }
+}
+
+#[test]
+fn a_revert_keeps_the_corrections_that_the_release_has_logged() {
+    for release in WITH_CORRECTIONS {
+        for uses_archive in [false, true] {
+            let stored = unpack(release);
+            let folder = stored.path();
+            let options =
+                Options::default().directory(&folder.join("corrected")).flags(&["-node-id", "2"]);
+            let server = options.starter(&["env", "-C", folder.to_str().unwrap()]).start();
+            let mistake = fs::read(folder.join("corrected.json")).unwrap();
+            let entry =
+                serde_json::from_slice::<Value>(&mistake).unwrap()["raft_index"].to_string();
+            let from = format!("--from=file://{}/corrected-archive", folder.display());
+            let mut words = vec!["revert", &entry];
+            words.extend(uses_archive.then_some(from.as_str()));
+            // The first correction can run again, but the one with a subquery cannot.
+            let refused = quorlite(&server, &words).run();
+            assert!(refused.status == Some(1) && refused.stderr.contains("WITH g"), "{refused:?}");
+            words.push("--skip-statements");
+            quorlite(&server, &words).run().expect();
+            let active = server.value("SELECT group_concat(active) FROM users");
+            assert_eq!(active, "0,1,1", "{release}: {words:?}");
+        }
     }
 }

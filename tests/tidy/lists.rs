@@ -4,7 +4,7 @@
 pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &[]),
     ("storage", &["memory", "raft", "os", "stats"]),
-    ("command", &[]),
+    ("command", &["released"]),
     (
         "cdc",
         &[

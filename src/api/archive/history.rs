@@ -13,7 +13,7 @@ use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::backup::Board;
-use crate::command::history::{self, LoggedStatement, is_partial};
+use crate::db::history::{self, LoggedStatement};
 use crate::db::lineage::Ancestor;
 use crate::node::Handle;
 use crate::restore::{
@@ -117,8 +117,7 @@ impl ChangesPage {
         }
         let user = change.user.as_deref().unwrap_or_default();
         let text = [change.sql.as_str(), &change.parameters_text(), user].join(" ").to_lowercase();
-        if self.wanted.split_whitespace().all(|word| text.contains(word)) || is_partial(&change.sql)
-        {
+        if self.wanted.split_whitespace().all(|word| text.contains(word)) || change.is_partial() {
             self.changes.push(change);
         }
         true

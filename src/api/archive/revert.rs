@@ -16,14 +16,14 @@ use crate::api::encode::reply;
 use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::scratch;
-use crate::api::sql::sender::{last_write, recorded_sender, writing_user};
-use crate::command::history::HistoryPage;
+use crate::api::sql::sender::{last_write, upload_options};
 use crate::compare::{Counts, DiffError, Difference};
+use crate::db::history::{HistoryPage, Listing};
 use crate::db::outcome::StatementResult;
 use crate::db::running::{self, RunningWork};
 use crate::db::upload::Room;
 use crate::db::virtual_file::{ScratchCopy, VirtualDatabase};
-use crate::node::{Format, Level, WriteOptions};
+use crate::node::{Accept, Format, Level, WriteOptions};
 use crate::os;
 use crate::os::fs::{self, File};
 use crate::restore::{Archive, Moment};
@@ -193,6 +193,7 @@ fn description(
         "tag": tag,
         "shown": report.shown,
         "doubt": report.doubt,
+        "earlier_parts": report.earlier_parts,
         "request": target.request,
         "numbers": requests.numbers(),
         "shared": requests.is_shared(),
@@ -221,7 +222,8 @@ fn find_target(
             // A new leader may not have applied the last writes yet.
             let wait_max = call.api.settings.apply_timeout;
             call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
-            return last_write(call).find(report, |last| source::page(call.api, last));
+            return last_write(call)
+                .find(report, |last| source::page_of(call.api, last, Listing::Attempts));
         }
         (Some(text), 0) => RevertTarget::parse(text),
         (None, entry @ 1..) => Some(RevertTarget::entry(entry, None)),
@@ -343,10 +345,9 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         let file = CheckedFile::find(script).expect("the plan keeps its script");
         // The node has its own copy at the end, and the write may need the room.
         let mut script = file.reader().chain(streams::from_fn(|_| file.set_length(0).map(|()| 0)));
-        let sender = recorded_sender(self.call, writing_user(self.call));
-        let options =
-            WriteOptions { script_sender: sender, passes_hold: true, ..WriteOptions::default() };
-        let answer = node.load_as(&mut script, api.settings.apply_timeout, None, &options);
+        let options = WriteOptions { passes_hold: true, ..upload_options(self.call) };
+        let wait_max = api.settings.apply_timeout;
+        let answer = node.load_from(&mut script, Accept::FileOrText, wait_max, None, &options);
         let answer = answer.map_err(ApiError::from)?;
         if let Some(StatementResult::Failed(why)) = answer.outcomes.first().map(|it| &it.result) {
             running::with_current(RunningWork::cancel_commit);

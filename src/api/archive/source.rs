@@ -9,7 +9,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
 use crate::api::scratch::{self, RebuiltState, ScratchGuard, ScratchSource};
 use crate::backup::Board;
-use crate::command::history::{self, HistoryPage};
+use crate::db::history::{self, HistoryPage, Listing};
 use crate::db::past::{LocalPast, PastError};
 use crate::db::state_pages::StatePages;
 use crate::db::upload::Room;
@@ -129,7 +129,12 @@ pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState
 
 /// Like `Handle::history_page`. A leader goes on in the past of a member that reaches further back.
 pub(in crate::api) fn page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
-    let read = || api.node.history_page(last).map_err(ApiError::InResults);
+    page_of(api, last, Listing::Writes)
+}
+
+/// Like [`page`], with a choice of the requests.
+pub(super) fn page_of(api: &Api, last: u64, listing: Listing) -> Result<HistoryPage, ApiError> {
+    let read = || api.node.history_page_of(last, listing).map_err(ApiError::InResults);
     let page @ (_, next, has_more) = read()?;
     if has_more || next == 0 || !api.node.is_leader() {
         return Ok(page);

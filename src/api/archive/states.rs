@@ -15,6 +15,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::results::{ResultOptions, SqlEndpoint};
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::api::sql::sender::upload_options;
 use crate::api::{Api, body, scratch};
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
@@ -85,8 +86,14 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     let wait_max = call.api.settings.apply_timeout;
     let sources = call.node.sources_at(point.entry);
-    let answer =
-        call.node.load_from(&mut streams::from_fn(read), Accept::File, wait_max, sources.as_ref());
+    let options = upload_options(call);
+    let answer = call.node.load_from(
+        &mut streams::from_fn(read),
+        Accept::File,
+        wait_max,
+        sources.as_ref(),
+        &options,
+    );
     unread.iter().try_for_each(|(_, keeper)| source::check(keeper))?;
     Ok(load::loaded(call, &answer?, started).with(MOMENT_HEADER, header))
 }

@@ -13,6 +13,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::api::sql::sender::upload_options;
 use crate::auth::{Needed, Permission};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::lineage::Lineage;
@@ -76,12 +77,13 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
     let old = call.node.backup(&Format::Binary, false)?.source;
-    let origin = load::origin(call);
+    let (origin, options) = (load::origin(call), upload_options(call));
+    let wait_max = call.api.settings.apply_timeout;
     let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
         let text = format!("the body is no delta: {error}; use \"quorlite restore --delta FILE\"");
         reply::text(400, &text)
     })?;
-    match call.node.load_from(&mut new, Accept::File, call.api.settings.apply_timeout, origin) {
+    match call.node.load_from(&mut new, Accept::File, wait_max, origin, &options) {
         Ok(answer) => Ok(load::loaded(call, &answer, started)),
         Err(LoadError::Upload(why)) if new.is_misfit() => {
             let text = format!(

@@ -20,8 +20,7 @@ use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndp
 use crate::api::mangled::{self, SEND_FILE, TextWatch};
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::api::sql::sender::recorded_sender;
-use crate::auth::{Needed, Permission};
+use crate::api::sql::sender::upload_options;
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::db::running;
@@ -30,7 +29,6 @@ use crate::db::splitter::Splitter;
 use crate::db::upload::{judge_length, may_be_file};
 use crate::encrypt::is_encrypted;
 use crate::http::{Method, Reply, Request};
-use crate::node::WriteOptions;
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::restore::FOREIGN_KEYS_ARE_OFF;
 use crate::stats::{self, Stat};
@@ -173,8 +171,7 @@ fn transfer(
     mut watch: Option<&mut TextWatch>,
 ) -> Result<Answer, LoadError> {
     let (announced, origin) = (call.request.body.length(), origin(call));
-    let user = call.api.verified_user(call.request, Needed::All(&[Permission::Load]));
-    let (sender, wait_max) = (recorded_sender(call, user), call.api.settings.apply_timeout);
+    let (options, wait_max) = (upload_options(call), call.api.settings.apply_timeout);
     let mut rest = (&mut call.request.body).take(u64::MAX);
     let mut whole = start.chain(&mut rest);
     let mut upload = streams::FnReader(|buffer: &mut [u8]| {
@@ -184,13 +181,7 @@ fn transfer(
         }
         Ok(count)
     });
-    let answer = match accept {
-        Accept::File => call.node.load_from(&mut upload, accept, wait_max, origin),
-        Accept::FileOrText => {
-            let options = WriteOptions { script_sender: sender, ..WriteOptions::default() };
-            call.node.load_as(&mut upload, wait_max, origin, &options)
-        }
-    };
+    let answer = call.node.load_from(&mut upload, accept, wait_max, origin, &options);
     if !matches!(answer, Err(LoadError::NoSpace(_))) {
         return answer;
     }
@@ -239,7 +230,8 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let (counted_to, mut later) = call.node.writes_since_load();
     if call.request.method == Method::Post {
-        let loaded = match call.node.load(&mut previous.file, Accept::File, wait_max) {
+        let (file, options) = (&mut previous.file, upload_options(call));
+        let loaded = match call.node.load_from(file, Accept::File, wait_max, None, &options) {
             Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Ok(unusable(&why)),
             loaded => loaded?,
         };

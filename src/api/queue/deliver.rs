@@ -5,6 +5,7 @@
 //!
 //! The leader's response may contain many rows, so it is parsed as a stream. Only errors are kept.
 
+use std::borrow::Cow;
 use std::io::{BufReader, Read};
 use std::time::Duration;
 
@@ -15,13 +16,13 @@ use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
 use crate::api::running::owner::work_client;
 use crate::auth::{Needed, Permission, Users};
-use crate::command::sender::{SENDER_HEADER, split_sender};
+use crate::command::sender::{SENDER_HEADER, WriteSender, split_sender};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::db::running::{QUEUED, WorkKind};
 use crate::http::{Content, Method, Reply};
-use crate::node::ProposeError;
 use crate::node::past_terms;
+use crate::node::{Allowance, ProposeError, WriteOptions};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
 use crate::util::error_code::{ErrorCode, PAST_LOST_HEADER, QUEUED_HEADER};
@@ -94,9 +95,16 @@ impl BatchSender {
         };
         let node = &self.remote.node;
         let client = work_client(&self.users, credentials, Needed::All(&[Permission::Execute]));
+        let mut payload = Cow::Borrowed(payload);
+        if client.is_verified {
+            WriteSender { name: client.user.clone(), marks: None }.append_to(payload.to_mut());
+        }
         let work = node.running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);
-        let answer = stats::timed_write(|| node.execute(batch, payload, self.apply_timeout));
+        let options = WriteOptions { is_queued: true, ..WriteOptions::default() };
+        let answer = stats::timed_write(|| {
+            node.execute_by(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
+        });
         work.finish().map_err(|why| BatchWriteError::Lost(status_of(ErrorCode::Killed), why))?;
         let answer = answer.map_err(|error| match error {
             ProposeError::OutcomeUnknown(why) => {

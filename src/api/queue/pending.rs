@@ -7,9 +7,9 @@ use crossbeam_channel::Sender;
 use super::deliver::FailedStatement;
 use crate::api::Limits;
 use crate::api::body::Submission;
-use crate::command::history::REQUEST_SEPARATOR;
 use crate::command::sender::{MARKS_BYTES_MAX, WriteSender};
 use crate::command::{Asked, Statement, parse_statements};
+use crate::db::history::REQUEST_SEPARATOR;
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::query_log::SqlSender;
 use crate::db::scan::must_run_alone;
@@ -168,6 +168,11 @@ impl QueuedBatch {
         });
         let start = self.payload.len();
         self.payload.extend_from_slice(array_contents(&item.submission.payload));
+        // A client's own whitespace must not look like a separator.
+        self.payload[start..]
+            .iter_mut()
+            .filter(|byte| **byte == b'\r')
+            .for_each(|byte| *byte = b' ');
         self.requests.push((start..self.payload.len(), is_awaited));
         self.held.push(item.submission.held);
     }

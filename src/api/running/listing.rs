@@ -20,11 +20,15 @@ impl RouteCall<'_, '_> {
 
     pub(in crate::api) fn begin_write(&self) -> ListedWork {
         let work = self.begin_work(WorkKind::Write, Permission::Execute);
-        if self.params.origin == RequestOrigin::Node && self.request.header(QUEUED_HEADER).is_some()
-        {
+        if self.is_forwarded_batch() {
             QUEUED.clone_into(&mut work.facts().detail);
         }
         work
+    }
+
+    /// Whether the request is a batch from the queue of a follower.
+    pub(in crate::api) fn is_forwarded_batch(&self) -> bool {
+        self.params.origin == RequestOrigin::Node && self.request.header(QUEUED_HEADER).is_some()
     }
 
     fn begin_work_with(&self, kind: WorkKind, needed: Needed<'_>) -> ListedWork {

@@ -5,6 +5,7 @@ use crate::auth::{Needed, Permission};
 use crate::command::sender::{
     JOBS_HEADER, JOBS_MAX, SENDER_HEADER, SenderMark, WriteSender, are_marks,
 };
+use crate::node::WriteOptions;
 use crate::os;
 use crate::revert::LastWrite;
 
@@ -33,6 +34,12 @@ pub(in crate::api) fn recorded_sender(
     (name.is_some() || marks.is_some()).then_some(WriteSender { name, marks })
 }
 
+/// The options that record who has sent an upload, or has asked for a restore or an undo.
+pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> WriteOptions {
+    let user = call.api.verified_user(call.request, Needed::All(&[Permission::Load]));
+    WriteOptions { upload_sender: recorded_sender(call, user), ..WriteOptions::default() }
+}
+
 /// The user of an admitted write.
 pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
     call.api.verified_user(call.request, Needed::All(&[Permission::Execute]))
@@ -45,12 +52,14 @@ pub(in crate::api) fn sender_mark(call: &RouteCall<'_, '_>) -> Option<SenderMark
 /// The search for the last write of the request's sender.
 pub(in crate::api) fn last_write(call: &RouteCall<'_, '_>) -> LastWrite {
     let jobs = call.request.header(JOBS_HEADER).unwrap_or_default().split(',').take(JOBS_MAX);
-    LastWrite::of(
-        writing_user(call),
+    let jobs = jobs.filter_map(SenderMark::parse).collect();
+    let (user, recent) = (writing_user(call), os::lock(&call.api.recent_senders));
+    LastWrite::new(
+        user,
         sender_mark(call),
-        jobs.filter_map(SenderMark::parse).collect(),
+        jobs,
+        recent.iter().filter_map(|mark| SenderMark::parse(mark)),
     )
-    .with_attempts(os::lock(&call.api.recent_senders).iter().filter_map(|it| SenderMark::parse(it)))
 }
 
 fn marks<'r>(call: &'r RouteCall<'_, '_>) -> Option<&'r str> {

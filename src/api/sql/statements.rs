@@ -22,6 +22,7 @@ use crate::api::queue;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Needed, Permission};
 use crate::command::{Batch, Statement};
+use crate::db::history::REQUEST_SEPARATOR;
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::report::{RequestFacts, RequestReport};
@@ -189,6 +190,10 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         client: Some((mode.started, call.gone())),
         key,
         report: Some(Arc::clone(&report)),
+        // A follower of release 0.5.0 does not say that it forwards a batch of its queue.
+        is_queued: call.params.origin == RequestOrigin::Node
+            && memchr::memmem::find(&payload, REQUEST_SEPARATOR).is_some()
+            || call.is_forwarded_batch(),
         ..WriteOptions::default()
     };
     let write = || {

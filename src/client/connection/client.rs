@@ -17,7 +17,7 @@ use ureq::{Agent, SendBody, Timeout};
 use super::address::SOCKET;
 use super::liveness::LivenessProbe;
 use super::lost::{self, SendFailure};
-use super::own_mark::OWN_MARK;
+use super::own_mark;
 use super::redirect;
 use super::request::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::response::{ServerResponse, TOO_MANY};
@@ -449,7 +449,7 @@ fn head(
         request = request.header(*name, value);
     }
     if call.method == "POST"
-        && let Some(mark) = &*OWN_MARK
+        && let Some(mark) = own_mark::next_mark(call.effect == SideEffect::Some)
     {
         request = request.header(SENDER_HEADER, mark);
     }

@@ -35,7 +35,7 @@ mod tests;
 pub(super) use address::{BadAddress, PORT, PasswordScope, host_and_port, read_url, with_query};
 pub(super) use client::Client;
 pub(super) use lost::unknown;
-pub(super) use own_mark::jobs_header;
+pub(super) use own_mark::{begin_command, jobs_header};
 pub(super) use password::{first_line, prompt, without_user, without_users};
 pub(super) use request::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
 pub(super) use response::{ServerResponse, cut_short};

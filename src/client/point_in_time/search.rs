@@ -15,7 +15,7 @@ use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::{command_line, warn};
 use crate::client::{live_cluster, private_folder};
-use crate::command::history::LoggedStatement;
+use crate::db::history::LoggedStatement;
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
 use crate::util::advice::{Advice, advice};

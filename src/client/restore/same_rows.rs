@@ -7,7 +7,6 @@ use serde_json::json;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::live_cluster;
 use crate::client::session::Session;
-use crate::db::part::own_comment;
 use crate::restore::Point;
 use crate::revert::{ReusedParents, SameRowsAnswer, SameRowsRequest};
 
@@ -68,7 +67,7 @@ impl<'s> SameRows<'s> {
         self.tables.retain(|name| !self.restored.iter().any(|it| it.eq_ignore_ascii_case(name)));
         self.tables.first().or(self.reused.keys().next())?;
         let changes = live_cluster::history_page(0, &mut session.client).map(|page| page.changes);
-        let own = changes.iter().flatten().find(|it| own_comment(&it.sql).is_some());
+        let own = changes.iter().flatten().find(|change| change.own_comment().is_some());
         let end = own.map_or(0, |it| it.entry);
         let now = Self::ask_until(self.since, self.restored, end, session);
         self.differs_from(&now)

@@ -10,7 +10,7 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy}
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
-use crate::command::later_writes::LaterWrites;
+use crate::db::history::later_writes::LaterWrites;
 use crate::util::advice::advice;
 
 /// Help text below the options.

@@ -33,7 +33,7 @@ enum NamedWrite {
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(in crate::client) struct RevertCommand {
-    /// The entry, as quorlite history lists it; FROM..TO for several; last for your last write
+    /// The entry, as quorlite history lists it; FROM..TO for several; last for your last command
     #[arg(value_parser = named_write)]
     entry: NamedWrite,
     /// Revert the proved rows, and write those in doubt to this new file [default: conflicts.db]
@@ -83,18 +83,25 @@ pub(in crate::client) struct RevertCommand {
 
 impl RevertCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let mut dialogue = RevertDialogue {
+        let mut dialogue = self.dialogue(session);
+        let ran = self.prepare(&mut dialogue).and_then(|()| self.execute(&mut dialogue, session));
+        if ran.is_ok() && dialogue.has_several_parts() {
+            return self.revert_parts(dialogue, session);
+        }
+        dialogue.finish(ran, session)
+    }
+
+    pub(super) fn dialogue(&self, session: &Session) -> RevertDialogue {
+        RevertDialogue {
             options: self.choices(),
             takes_all: self.whole_entry,
             is_json: self.json,
             source: self.origin.to_repeat(session),
             ..RevertDialogue::default()
-        };
-        let ran = self.revert(&mut dialogue, session);
-        dialogue.finish(ran, session)
+        }
     }
 
-    fn revert(&self, dialogue: &mut RevertDialogue, session: &mut Session) -> Result<(), Failure> {
+    fn prepare(&self, dialogue: &mut RevertDialogue) -> Result<(), Failure> {
         dialogue.report.target = self.target()?;
         if !self.dry_run {
             dialogue.file = self
@@ -105,6 +112,15 @@ impl RevertCommand {
             let asks = !self.yes && session::is_interactive()?;
             dialogue.next = if asks { AfterPreview::Ask } else { AfterPreview::Apply };
         }
+        Ok(())
+    }
+
+    /// Runs the steps on the node or here. Stops early if `last` turns out to have several parts.
+    pub(super) fn execute(
+        &self,
+        dialogue: &mut RevertDialogue,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         let has_archive = ArchiveOptions::is_in_environment();
         // The archive of another cluster suggests the wrong host, which its own steps explain.
         let is_foreign = has_archive
@@ -122,7 +138,9 @@ impl RevertCommand {
             // Only the node knows who the caller is.
             dialogue.ask_node(SideEffect::None, session)?;
         }
-        let Some(target) = dialogue.report.target else { return ran };
+        let Some(target) = dialogue.report.target.filter(|_| !dialogue.has_several_parts()) else {
+            return ran;
+        };
         dialogue.run_from_archive(target, &self.origin, session).map_err(|mut failure| {
             if is_foreign && dialogue.printed.is_none() {
                 failure.text += ". To use the node's own past, unset QUORLITE_ARCHIVE";

@@ -45,6 +45,8 @@ pub(super) struct RevertDialogue {
     pub(super) source: Advice,
     pub(super) file: Option<ConflictsFile>,
     pub(super) report: RevertReport,
+    /// Whether `last` has skipped later commands, so that the user may want the write back.
+    pub(super) has_skipped: bool,
     /// The report's fields when it was last printed.
     pub(super) printed: Option<RevertFields>,
 }
@@ -71,7 +73,22 @@ impl RevertDialogue {
         let (Some(target), None) = (self.report.target, &self.report.refusal) else {
             return Ok(false);
         };
-        if let Some(doubt) = self.report.doubt.take() {
+        self.check_doubt(session)?;
+        if let Some(counts) = self.report.doubts
+            && self.next != AfterPreview::Apply
+        {
+            warn(counts);
+        }
+        if self.next == AfterPreview::Ask {
+            let (what, node) = (name_of(target), session.client.node());
+            session::confirm(&format!("This reverts {what} on {node}, as shown above."))?;
+        }
+        Ok(self.next != AfterPreview::Stop)
+    }
+
+    /// Refuses to go on without a question if the user may mean another write.
+    pub(super) fn check_doubt(&mut self, session: &Session) -> Result<(), Failure> {
+        if let (Some(doubt), Some(target)) = (self.report.doubt.take(), self.report.target) {
             // Only the list of an older leader has no commands.
             if self.next == AfterPreview::Apply && !self.report.candidates.is_empty() {
                 return Err(Failure::refused(format!("nothing was changed, because {doubt}")));
@@ -85,16 +102,11 @@ impl RevertDialogue {
             }
             warn(doubt);
         }
-        if let Some(counts) = self.report.doubts
-            && self.next != AfterPreview::Apply
-        {
-            warn(counts);
-        }
-        if self.next == AfterPreview::Ask {
-            let (what, node) = (name_of(target), session.client.node());
-            session::confirm(&format!("This reverts {what} on {node}, as shown above."))?;
-        }
-        Ok(self.next != AfterPreview::Stop)
+        Ok(())
+    }
+
+    pub(super) fn has_several_parts(&self) -> bool {
+        !self.report.earlier_parts.is_empty()
     }
 
     /// Prints what is left, and returns the result of the command.
@@ -177,6 +189,17 @@ impl RevertDialogue {
             } else {
                 format!("{what} can be reverted; nothing was changed")
             });
+            if self.has_skipped && self.report.is_reverted {
+                let way_back = match self.report.revert_entry {
+                    Some(entry) => command_for(RevertTarget::entry(entry, None))
+                        .and([self.source.clone()])
+                        .to_string(),
+                    None => "revert the entry that quorlite history --grep revert lists".to_owned(),
+                };
+                session.terminal.remark(format_args!(
+                    "if you meant another write, get this one back: {way_back}"
+                ));
+            }
             return Ok(());
         };
         let mut refused = self.report.nothing_changed(why);

@@ -9,6 +9,7 @@
 //! | from_archive | runs them here, with an archive           |
 //! | conflicts_file | the file of `--conflicts`               |
 //! | dialogue     | prints the report, and asks the question  |
+//! | parts        | a last command that other writes split    |
 //! | candidates   | commands for the writes `last` may mean   |
 
 mod candidates;
@@ -17,6 +18,7 @@ mod conflicts_file;
 mod dialogue;
 mod from_archive;
 mod on_node;
+mod parts;
 
 pub(super) use command::RevertCommand;
 pub(super) use conflicts_file::ConflictsFile;

@@ -37,7 +37,7 @@ impl RevertDialogue {
         // If nothing depends on the preview, one request shows what it has applied.
         if self.next != AfterPreview::Apply || self.report.target.is_none() {
             self.ask_node(SideEffect::None, session)?;
-            if self.report.refusal.is_some() || !self.agrees(session)? {
+            if self.report.refusal.is_some() || self.has_several_parts() || !self.agrees(session)? {
                 return Ok(());
             }
         }
@@ -86,6 +86,7 @@ impl RevertDialogue {
         let (mut body, mut line) = (BufReader::new(response.reader()), Vec::new());
         body.read_until(b'\n', &mut line).map_err(|why| connection::cut_short(effect, &why))?;
         self.report = read_report(&line, effect)?;
+        self.has_skipped |= self.report.has_skipped;
         let (Some(file), bytes @ 1..) = (&mut self.file, self.report.conflicts_bytes) else {
             return Ok(());
         };

@@ -16,6 +16,7 @@ use super::completion::CompletionHelper;
 use super::line_history::LineHistory;
 use super::schema_cache::SchemaNameCache;
 use super::{Shell, script};
+use crate::client::connection;
 use crate::client::failure::Failure;
 use crate::client::{cancel, interpreter, interrupt};
 use crate::db::incomplete::is_incomplete;
@@ -46,6 +47,7 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
         lines.add_history_entry(text).map_err(|error| broken(&error))?;
         // Saving history is best effort.
         history.add(text).ok();
+        connection::begin_command();
         let answered = cancel::in_line(|| {
             if text.contains('\n') {
                 let input =

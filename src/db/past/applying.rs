@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::format::{PastKind, PastPosition};
 use super::retention::PastLimits;
 use super::undo_log::UndoLog;
+use crate::command::sender::WriteSender;
 use crate::command::{Command, Stamp, Work, clock_step};
 use crate::db::cache::ReadPurpose;
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES};
@@ -77,11 +78,18 @@ impl StateMachine {
     }
 
     /// Records the load of `file` before it happens.
-    pub(in crate::db) fn record_load(&mut self, file: &Path, after: &Standing) {
+    pub(in crate::db) fn record_load(
+        &mut self,
+        file: &Path,
+        after: &Standing,
+        sender: &WriteSender,
+    ) {
         let (unix_milliseconds, seed) = (after.clock, after.changed_seed);
         let stamp = Stamp { unix_milliseconds, seed, database_blocks_max: 0 };
         let work = Work::Load { sha256: "0".repeat(64), only_if_empty: false };
-        self.record_file(file, after, PastKind::Load, &[&Command { stamp, work }.encode(b"")]);
+        let mut body = Command { stamp, work }.encode(b"");
+        Command::set_load_sender(&mut body, sender);
+        self.record_file(file, after, PastKind::Load, &[&body]);
     }
 
     /// Records a change of the page size before it happens.

@@ -7,7 +7,7 @@ use super::error::PastError;
 use super::format::{PageHead, PastPosition, UndoRecord, damaged};
 use super::segment::{self, UndoSegment};
 use super::undo_log::UndoLog;
-use crate::command::history;
+use crate::db::history;
 use crate::os::fs::File;
 use crate::raft::Index;
 
@@ -146,9 +146,10 @@ impl UndoLog {
     pub(crate) fn changes(
         self: &Arc<Self>,
         last: Index,
+        listing: history::Listing,
     ) -> impl Iterator<Item = Result<Vec<history::LoggedStatement>, PastError>> + use<> {
         let changes =
-            |record: UndoRecord| history::newest_first(record.after.id.index, &record.body);
+            move |record: UndoRecord| history::list(record.after.id.index, &record.body, listing);
         self.view().records(0, last).map(move |record| record.map(changes))
     }
 }

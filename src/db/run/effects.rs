@@ -1,25 +1,44 @@
-//! Tracks which statements of a request have had a lasting effect. `write/redact` keeps the values
-//! of the others out of the log.
+//! Tracks what becomes of each statement of a request while it runs.
+//!
+//! The result has two uses. It becomes the request's record in the log entry (`command::record`),
+//! and `write/redact` keeps the values of statements without a lasting effect out of that entry.
 //!
 //! A text is one element of a request, and may hold several statements. Every write passes through
-//! here, so a statement that changes rows is only counted.
+//! here, so the path of a statement that changes rows does not allocate or read its SQL.
 
+use crate::command::record::{RequestRecord, StatementOutcome, StatementRecord};
 use crate::command::{Asked, Statement};
 use crate::db::sql::class::{self, StatementClass};
+
+/// The pragmas that set a value in the database file.
+const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
 /// What became of the texts of one request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestEffects {
-    /// For each statement that has succeeded, whether it has had an effect that lasts.
-    effects: Vec<bool>,
+    /// One for each statement that has run.
+    effects: Vec<StatementEffect>,
     texts: Vec<TextEnd>,
     /// The parameters that the statements of the running text have taken.
     taken: usize,
+    /// Whether the running text has a statement that failed after it had written.
+    has_noted_failure: bool,
     /// The statements before this position are committed.
     committed: usize,
     /// The open savepoints, each with its position among the statements.
     savepoints: Vec<(String, usize)>,
+    /// Whether some value of the request has not gone into a lasting write.
     has_no_op: bool,
+    /// Whether the record must list a text.
+    has_unusual_text: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct StatementEffect {
+    record: StatementRecord,
+    is_control: bool,
+    /// Whether the entry may keep its values.
+    has_effect: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -27,13 +46,27 @@ struct TextEnd {
     /// The position behind its last statement.
     end: usize,
     taken: usize,
+    sql_bytes: usize,
     has_succeeded: bool,
+}
+
+/// A statement that has succeeded.
+#[derive(Clone, Copy)]
+pub(super) struct FinishedStatement<'s> {
+    pub(super) sql: &'s str,
+    pub(super) class: StatementClass,
+    /// Whether it, or one of its triggers, has written to the database.
+    pub(super) has_written: bool,
+    /// The rows that SQLite counts for an INSERT, UPDATE or DELETE.
+    pub(super) rows: u64,
+    /// The values that it has taken.
+    pub(super) taken: usize,
 }
 
 /// What became of one text. The default stands for a text that never ran.
 #[derive(Clone, Copy, Default)]
 pub(in crate::db) struct TextEffects<'t> {
-    effects: &'t [bool],
+    effects: &'t [StatementEffect],
     has_succeeded: bool,
     /// How many values its statements have taken.
     pub(in crate::db) taken: usize,
@@ -46,8 +79,36 @@ impl TextEffects<'_> {
 
     /// Whether the statement at this position of the text has left nothing in the database.
     pub(in crate::db) fn is_no_op(self, position: usize) -> bool {
-        !self.effects.get(position).unwrap_or(&self.has_succeeded)
+        !self.effects.get(position).map_or(self.has_succeeded, |effect| effect.has_effect)
     }
+}
+
+/// The outcome of a statement that is committed, if it has written anything at all.
+pub(in crate::db) fn outcome_of_write(sql: &str, class: StatementClass) -> StatementOutcome {
+    let sets_stored_pragma = || {
+        let mut tokens = class::statement(sql);
+        tokens.any(|token| STORED_PRAGMAS.iter().any(|name| token.is_word(name)))
+            && tokens.next().is_some()
+    };
+    match class {
+        StatementClass::Analyze | StatementClass::Reindex | StatementClass::Vacuum => {
+            StatementOutcome::Maintenance
+        }
+        StatementClass::Pragma if sets_stored_pragma() => StatementOutcome::Changed,
+        _ if class.is_write() => StatementOutcome::Changed,
+        _ => StatementOutcome::Read,
+    }
+}
+
+/// Whether a statement may ask SQLite to keep its changes if it fails.
+pub(in crate::db) fn has_fail_clause(sql: &str) -> bool {
+    class::statement(sql).any(|token| token.is_word("FAIL"))
+}
+
+/// Whether the record can omit a text with these statements.
+fn is_ordinary(effects: &[StatementEffect]) -> bool {
+    matches!(effects, [only] if only.record.outcome == StatementOutcome::Changed
+        || only.is_control && only.record.outcome == StatementOutcome::Read)
 }
 
 impl RequestEffects {
@@ -56,21 +117,55 @@ impl RequestEffects {
         self.effects.clear();
         self.texts.clear();
         self.savepoints.clear();
-        (self.taken, self.committed, self.has_no_op) = (0, 0, false);
+        (self.taken, self.committed) = (0, 0);
+        (self.has_noted_failure, self.has_no_op, self.has_unusual_text) = (false, false, false);
     }
 
-    /// Notes a statement that has succeeded, and has taken this many values.
-    pub(super) fn note(&mut self, sql: &str, has_written: bool, taken: usize) {
-        let has_effect = has_written || self.follow_control(sql);
-        if self.texts.len() < Asked::OUTCOMES_MAX {
-            self.effects.push(has_effect);
-        }
+    pub(super) fn note(&mut self, statement: FinishedStatement<'_>) {
+        let FinishedStatement { sql, class, has_written, rows, taken } = statement;
+        let outcome = match outcome_of_write(sql, class) {
+            StatementOutcome::Changed if !has_written && class.changes_rows() => {
+                StatementOutcome::Unmatched
+            }
+            // For example `PRAGMA incremental_vacuum`.
+            StatementOutcome::Read if has_written && class.is_pragma() => {
+                StatementOutcome::Maintenance
+            }
+            StatementOutcome::Read if has_written && !class.is_control() => {
+                StatementOutcome::Changed
+            }
+            outcome => outcome,
+        };
+        let rows = class.changes_rows().then(|| u32::try_from(rows).ok()).flatten();
+        let has_effect = has_written || self.follow_control(sql, class);
+        let record = StatementRecord { outcome, rows };
+        self.push(StatementEffect { record, is_control: class.is_control(), has_effect });
         self.taken += taken;
     }
 
+    /// Notes a statement that has failed after it, or its triggers, had written rows.
+    pub(super) fn note_failure(&mut self, has_kept_rows: bool) {
+        self.push_failure(if has_kept_rows {
+            StatementOutcome::PartlyFailed
+        } else {
+            StatementOutcome::Aborted
+        });
+        self.has_noted_failure = true;
+    }
+
+    fn push_failure(&mut self, outcome: StatementOutcome) {
+        let record = StatementRecord { outcome, rows: None };
+        self.push(StatementEffect { record, is_control: false, has_effect: false });
+    }
+
+    fn push(&mut self, effect: StatementEffect) {
+        if self.texts.len() < Asked::OUTCOMES_MAX {
+            self.effects.push(effect);
+        }
+    }
+
     /// Tracks a transaction control statement. Returns false for any other.
-    fn follow_control(&mut self, sql: &str) -> bool {
-        let class = StatementClass::of(sql);
+    fn follow_control(&mut self, sql: &str, class: StatementClass) -> bool {
         let name = if class.names_savepoint() { class::savepoint(sql) } else { String::new() };
         let found = self.savepoints.iter().rposition(|(own, _)| *own == name);
         match (class, found) {
@@ -89,7 +184,7 @@ impl RequestEffects {
         true
     }
 
-    /// Notes that no transaction is open after a statement that has succeeded.
+    /// Notes that no transaction is open after a statement whose work SQLite has kept.
     pub(super) fn note_commit(&mut self) {
         self.committed = self.effects.len();
         self.savepoints.clear();
@@ -102,13 +197,23 @@ impl RequestEffects {
     }
 
     fn undo_from(&mut self, position: usize) {
-        let undone = self.effects.get_mut(position..).unwrap_or_default();
-        self.has_no_op |= !undone.is_empty();
-        undone.fill(false);
+        for effect in self.effects.get_mut(position..).unwrap_or_default() {
+            (self.has_no_op, effect.has_effect) = (true, false);
+            if !effect.is_control {
+                effect.record =
+                    StatementRecord { outcome: StatementOutcome::RolledBack, rows: None };
+            }
+        }
     }
 
     /// Ends a text that the request's entry records.
     pub(in crate::db) fn end_text(&mut self, statement: &Statement, has_succeeded: bool) {
+        if !std::mem::take(&mut self.has_noted_failure) && !has_succeeded {
+            // It stays a failure if a later transaction is rolled back.
+            let is_committed = self.committed == self.effects.len();
+            self.push_failure(StatementOutcome::Failed);
+            self.committed = if is_committed { self.effects.len() } else { self.committed };
+        }
         let taken = std::mem::take(&mut self.taken);
         if self.texts.len() == Asked::OUTCOMES_MAX {
             return;
@@ -116,25 +221,56 @@ impl RequestEffects {
         let (names, values) = statement.parameters.parts();
         let given = names.len() + values.len();
         let effects = &self.effects[self.start_of(self.texts.len())..];
-        self.has_no_op |= !has_succeeded || given > taken || effects.contains(&false);
-        self.texts.push(TextEnd { end: self.effects.len(), taken, has_succeeded });
+        self.has_no_op |= given > taken || effects.iter().any(|effect| !effect.has_effect);
+        self.has_unusual_text |= !is_ordinary(effects);
+        let (end, sql_bytes) = (self.effects.len(), statement.sql.len());
+        self.texts.push(TextEnd { end, taken, sql_bytes, has_succeeded });
     }
 
     /// Ends a text that the entry does not record.
     pub(in crate::db) fn skip_text(&mut self) {
         self.effects.truncate(self.start_of(self.texts.len()));
         (self.taken, self.committed) = (0, self.committed.min(self.effects.len()));
+        self.has_noted_failure = false;
     }
 
-    /// Ends a request. Returns `None` if every value of it has gone into a lasting write.
+    /// Ends a request. Returns `None` if it needs neither redaction nor a list of outcomes.
     pub(in crate::db) fn finish(&mut self) -> Option<Box<Self>> {
-        self.has_no_op.then(|| Box::new(std::mem::take(self)))
+        (self.has_no_op || self.has_unusual_text).then(|| Box::new(std::mem::take(self)))
+    }
+
+    pub(in crate::db) fn has_no_op(&self) -> bool {
+        self.has_no_op
+    }
+
+    /// The outcomes of the texts that an entry can hold.
+    pub(crate) fn to_record(&self) -> RequestRecord {
+        let (mut record, mut sql_bytes, mut writes_end) = (RequestRecord::default(), 0, 0);
+        for (position, text) in self.texts.iter().enumerate() {
+            let effects = self.of_text(position).effects;
+            sql_bytes += text.sql_bytes;
+            if sql_bytes <= Asked::JSON_BYTES_MAX && !is_ordinary(effects) {
+                let statement = |effect: &StatementEffect| StatementRecord {
+                    rows: effect.record.rows.filter(|_| effects.len() > 1),
+                    ..effect.record
+                };
+                record.texts.insert(position, effects.iter().map(statement).collect());
+            }
+            if effects.iter().any(|effect| effect.record.outcome.is_write()) {
+                writes_end = position + 1;
+            }
+        }
+        let mut rest = self.effects[self.start_of(writes_end)..].iter();
+        let is_known = self.texts.len() < Asked::OUTCOMES_MAX;
+        record.undone_from = (is_known && rest.any(|effect| effect.record.outcome.is_undone()))
+            .then_some(writes_end);
+        record
     }
 
     pub(in crate::db) fn of_text(&self, position: usize) -> TextEffects<'_> {
         self.texts.get(position).map_or_else(
             TextEffects::default,
-            |&TextEnd { end, taken, has_succeeded }| TextEffects {
+            |&TextEnd { end, taken, has_succeeded, .. }| TextEffects {
                 effects: &self.effects[self.start_of(position)..end],
                 has_succeeded,
                 taken,

@@ -12,7 +12,7 @@ use super::authorizer::{Authorizer, CompileEvent, ConnectionMode};
 use super::bind::{BindError, Bindings, check_names};
 use super::connection::without_foreign_keys;
 use super::denial::AuthorizerDenial;
-use super::effects::RequestEffects;
+use super::effects::{FinishedStatement, RequestEffects, has_fail_clause};
 use super::fault::{self, Fault, FaultKind};
 use super::outcome::StatementResult;
 use super::rows::{RowBuffer, RowSink};
@@ -222,7 +222,9 @@ impl Executor<'_> {
     }
 
     fn skip(&self, sql: &str) -> StatementResult<()> {
-        self.effects.inspect(|effects| effects.borrow_mut().note(sql, false, 0));
+        let class = StatementClass::of(sql);
+        let skipped = FinishedStatement { sql, class, has_written: false, rows: 0, taken: 0 };
+        self.effects.inspect(|effects| effects.borrow_mut().note(skipped));
         StatementResult::Written { last_insert_id: 0, rows_affected: 0 }
     }
 
@@ -322,14 +324,21 @@ impl Executor<'_> {
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
-        let total = self.connection.total_changes();
-        let result = self.run_checked(sql, || self.step(compiled, class, sink))?;
+        let (total, runs_alone) =
+            (self.connection.total_changes(), self.connection.is_autocommit());
+        let result = self.run_checked(sql, || self.step(compiled, class, sink));
         // The total includes the rows of triggers.
-        let has_written = !compiled.readonly()
-            && compiled.is_explain() == 0
-            && (self.connection.total_changes() != total || !class.changes_rows());
-        self.record_effect(sql, has_written, compiled.parameter_count());
-        Ok(result)
+        let has_counted = self.connection.total_changes() != total;
+        if result.is_ok() {
+            let has_written = !compiled.readonly()
+                && compiled.is_explain() == 0
+                && (has_counted || !class.changes_rows());
+            let (rows, taken) = (self.connection.changes(), compiled.parameter_count());
+            self.record_effect(FinishedStatement { sql, class, has_written, rows, taken });
+        } else if has_counted && class.changes_rows() {
+            self.record_failure(sql, runs_alone);
+        }
+        result
     }
 
     fn redefine(
@@ -347,7 +356,8 @@ impl Executor<'_> {
             let done = without_foreign_keys(self.connection, rebuild).flatten();
             done.map(|()| self.written()).map_err(|error| self.exec_error(&error))
         })?;
-        self.record_effect(sql, true, 0);
+        let class = StatementClass::Alter;
+        self.record_effect(FinishedStatement { sql, class, has_written: true, rows: 0, taken: 0 });
         Ok(self.written())
     }
 
@@ -390,14 +400,23 @@ impl Executor<'_> {
         result
     }
 
-    /// Notes a statement that has succeeded, and has taken this many values.
-    fn record_effect(&self, sql: &str, has_written: bool, taken: usize) {
-        if has_written && !self.connection.is_autocommit() {
+    fn record_effect(&self, statement: FinishedStatement<'_>) {
+        if statement.has_written && !self.connection.is_autocommit() {
             self.uncommitted.inspect(|it| it.borrow_mut().note_write());
         }
         let Some(mut effects) = self.effects.map(RefCell::borrow_mut) else { return };
-        effects.note(sql, has_written, taken);
+        effects.note(statement);
         if self.connection.is_autocommit() {
+            effects.note_commit();
+        }
+    }
+
+    /// Notes a statement that wrote rows and then failed. It `ran_alone` outside a transaction.
+    fn record_failure(&self, sql: &str, ran_alone: bool) {
+        let Some(mut effects) = self.effects.map(RefCell::borrow_mut) else { return };
+        // SQLite resets the count when it undoes a statement. The count excludes triggers.
+        effects.note_failure(self.connection.changes() > 0 || has_fail_clause(sql));
+        if ran_alone {
             effects.note_commit();
         }
     }

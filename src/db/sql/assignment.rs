@@ -81,7 +81,8 @@ impl Assignment<'_, '_> {
         if self.reads_column(value, scope) {
             return Formula::OldValue;
         }
-        if !reads_trigger_row && !has_query && clock_reads::is_read_by(value) {
+        let is_time = || clock_reads::is_read_by(value) || is_given_time(value);
+        if !reads_trigger_row && !has_query && is_time() {
             return Formula::Clock;
         }
         if filter_reads_column || (condition_reads_column && !scope.is_on_target) {
@@ -189,6 +190,15 @@ fn has_any(tokens: &[Token<'_>], words: &[&str]) -> bool {
     tokens.iter().any(|token| is_any(token, words))
 }
 
+/// Whether a value is a time that the statement supplies, as in `unixepoch(?)`. Releases up to 0.6.0
+/// let a revert keep such a value like a timestamp, and scripts may rely on that.
+fn is_given_time(value: &[Token<'_>]) -> bool {
+    let is_constant =
+        |token: &Token<'_>| matches!(token.kind, Kind::Text | Kind::Value | Kind::Sign);
+    has_any(value, &["unixepoch"])
+        && value.iter().all(|token| token.is_word("unixepoch") || is_constant(token))
+}
+
 /// The rest of a value that begins with a column and `+` or `-`, or that ends with `+` and that
 /// column. The column may stand in `coalesce(column, 0)`.
 fn addends<'t, 'e>(
@@ -294,6 +304,7 @@ mod tests {
                 "a = datetime('NOW'), b = CURRENT_TIMESTAMP, (c, d) = (d, 1)",
                 &[Clock, Clock, Input, OldValue],
             ),
+            ("a = unixepoch(?), b = unixepoch('2027-01-01') + 5", &[Clock, Clock]),
             ("a = datetime(), b = unixepoch(c), c = 'now'", &[Clock, Input, Input]),
         ] {
             let sql = format!("WITH w AS (SELECT 1) UPDATE OR IGNORE main.t SET {set}");

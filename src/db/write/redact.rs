@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Deserializer, Value, json};
 
-use crate::command::history::LEFT_OUT;
 use crate::command::split_json;
+use crate::db::history::LEFT_OUT;
 use crate::db::run::effects::{RequestEffects, TextEffects};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
@@ -29,6 +29,7 @@ pub(crate) fn set_keeps_parameters(keeps: bool) {
 /// Redacts a recorded request, which may be cut short. Without `effects`, all of it was written.
 pub(crate) fn request(payload: Vec<u8>, effects: Option<&RequestEffects>) -> Vec<u8> {
     let keeps = KEEPS_PARAMETERS.load(Ordering::Relaxed);
+    let effects = effects.filter(|effects| effects.has_no_op());
     if keeps && effects.is_none() {
         return payload;
     }

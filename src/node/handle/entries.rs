@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::{Handle, backups};
 use crate::command::Command;
-use crate::command::history::{self, HistoryPage};
-use crate::command::later_writes::LaterWrites;
+use crate::db::history::later_writes::LaterWrites;
+use crate::db::history::{self, HistoryPage, Listing};
 use crate::db::lineage::Lineage;
 use crate::db::past::PastError;
 use crate::node::requests::Content;
@@ -132,7 +132,7 @@ impl Handle {
         }
         for _ in 0..COUNTED_PAGES_MAX {
             let (changes, next, has_more) = self.history_page(last).ok()?;
-            if let Some(load) = changes.iter().find(|change| change.sql == history::LOAD) {
+            if let Some(load) = changes.iter().find(|change| change.is_load()) {
                 return (load.entry <= entry).then_some(sources);
             }
             if next <= entry || !has_more {
@@ -152,6 +152,15 @@ impl Handle {
 
     /// The statements that [`Self::history`] describes.
     pub(crate) fn history_page(&self, last: Index) -> Result<HistoryPage, String> {
+        self.history_page_of(last, Listing::Writes)
+    }
+
+    /// Like [`Self::history_page`], with a choice of the requests.
+    pub(crate) fn history_page_of(
+        &self,
+        last: Index,
+        listing: Listing,
+    ) -> Result<HistoryPage, String> {
         let mut next = last.min(self.inner.shared.writer.applied());
         let mut changes = Vec::new();
         let (undo_log, mut older) = (self.undo_log(), None);
@@ -162,12 +171,12 @@ impl Handle {
             }
             match self.inner.log.read(next) {
                 Ok(entry) if entry.kind != EntryKind::Command => {}
-                Ok(entry) => changes.extend(history::newest_first(next, &entry.body)),
+                Ok(entry) => changes.extend(history::list(next, &entry.body, listing)),
                 Err(ReadError::Compacted { .. }) if undo_log.is_unwritten_at(next) => {
                     return Ok((changes, 0, false));
                 }
                 Err(ReadError::Compacted { .. }) => {
-                    match older.get_or_insert_with(|| undo_log.changes(next)).next() {
+                    match older.get_or_insert_with(|| undo_log.changes(next, listing)).next() {
                         Some(Ok(found)) => changes.extend(found),
                         Some(Err(why @ PastError::Unavailable(_))) => return Err(why.to_string()),
                         Some(Err(_)) | None => return Ok((changes, next, false)),

@@ -14,7 +14,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use super::killing;
 use super::locks::StoredLocks;
 use super::{Handle, HandleInner, InternalQueryError};
-use crate::command::{Batch, Statement, Value, Work, parse_statements};
+use crate::command::{Batch, Command, Statement, Value, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::keys::IS_EMPTY;
 use crate::db::lineage::Lineage;
@@ -134,7 +134,13 @@ impl Handle {
         };
         with_retry(work, payload, &await_remedy, |work| {
             let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
-            let proposal = Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
+            let mut proposal =
+                Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
+            if let (Work::Load { .. }, Some(sender)) =
+                (&proposal.command.work, &options.upload_sender)
+            {
+                Command::set_load_sender(&mut proposal.body, sender);
+            }
             self.inner.submit(proposal, options.clone())?;
             killing::answered(wait(&self.inner.shared, &answer, wait_max))
         })
@@ -148,7 +154,7 @@ impl Handle {
         accept: Accept,
         wait_max: Duration,
     ) -> Result<Answer, LoadError> {
-        self.load_from(upload, accept, wait_max, None)
+        self.load_from(upload, accept, wait_max, None, &WriteOptions::default())
     }
 
     /// Like [`Self::load`], for a file that descends from `origin`. If that is empty, the file's
@@ -159,25 +165,9 @@ impl Handle {
         accept: Accept,
         wait_max: Duration,
         origin: Option<&Lineage>,
-    ) -> Result<Answer, LoadError> {
-        self.load_over(
-            upload,
-            accept,
-            wait_max,
-            (Replaces::Anything, origin),
-            &WriteOptions::default(),
-        )
-    }
-
-    /// Like [`Self::load_from`], with the `options` of an upload that is SQL.
-    pub(crate) fn load_as(
-        &self,
-        upload: &mut dyn Read,
-        wait_max: Duration,
-        origin: Option<&Lineage>,
         options: &WriteOptions,
     ) -> Result<Answer, LoadError> {
-        self.load_over(upload, Accept::FileOrText, wait_max, (Replaces::Anything, origin), options)
+        self.load_over(upload, accept, wait_max, (Replaces::Anything, origin), options)
     }
 
     fn load_over(

@@ -327,7 +327,8 @@ impl Writer {
         let after = self.machine.standing().clone().after_load(id, stamp, &origin);
         self.save_outbox()?;
         let file = self.saver().bodies.consume(sha256, id.index)?;
-        let replaced = self.machine.replace_next(after, stamp, file.path());
+        let sender = Command::load_sender(&new.entry.body);
+        let replaced = self.machine.replace_next(after, stamp, file.path(), &sender);
         self.saver().bodies.end_use(sha256, &file, matches!(replaced, Ok(Ok(()))));
         if let Err(unusable) = replaced? {
             return Ok(vec![failed(unusable)]);

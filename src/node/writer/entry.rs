@@ -4,11 +4,13 @@ use std::io::Read as _;
 
 use serde_json::json;
 
-use crate::command::history::TRUNCATED;
+use crate::command::record::{RequestRecord, WriteOrigin};
+use crate::command::sender::insert_record;
 use crate::command::{Asked, Command, PagesEntry};
 use crate::db::apply::Applied;
 use crate::db::drafting::Drafted;
 use crate::db::effects::RequestEffects;
+use crate::db::history::TRUNCATED;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::redact;
 use crate::db::summary::RequestSummary;
@@ -17,7 +19,7 @@ use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterReq
 use crate::os::fs::File;
 
 /// Bytes of a script that its log entry keeps for inspection.
-const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
+const SCRIPT_BYTES_SHOWN: usize = 4 << 10;
 
 /// Where an entry's changes are stored.
 pub(super) enum ChangesLocation {
@@ -54,7 +56,8 @@ pub(super) fn build_entry(
         },
         requests: &asked,
     };
-    let body = entry.encode();
+    let mut body = entry.encode();
+    Command::set_has_records(&mut body);
     let command = Command::decode(&body).expect("it was just encoded");
     let ran = requests.into_iter().zip(applied);
     let ran = ran
@@ -63,7 +66,7 @@ pub(super) fn build_entry(
     PreparedEntry { command, body, ran }
 }
 
-/// Summarizes a request and its row counts for people who inspect the log.
+/// What the history keeps of a request: its SQL, its row counts, its sender and its record.
 fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEffects>) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
@@ -73,6 +76,10 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
         }
     };
     let outcomes: Vec<_> = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
+    let mut record = effects.map(RequestEffects::to_record).unwrap_or_default();
+    if request.options.is_queued {
+        record.origin = WriteOrigin::Queue;
+    }
     let Asked { payload, outcomes } = match &request.job {
         // A repeat has not run, so the history must not list it.
         WriteJob::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
@@ -86,8 +93,10 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
         }
         WriteJob::Script(staged) => {
             let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
-            let mut payload = beginning_of(staged, redact);
-            if let Some(sender) = &request.options.script_sender {
+            let (mut payload, is_script_cut) = beginning_of(staged, redact);
+            record =
+                RequestRecord { origin: WriteOrigin::Script, is_script_cut, ..Default::default() };
+            if let Some(sender) = &request.options.upload_sender {
                 sender.append_to(&mut payload);
             }
             Asked { payload, outcomes }
@@ -95,22 +104,28 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
         WriteJob::Call(session_request) => session_request.take_asked(),
         WriteJob::State(_) => unreachable!("it has an entry of its own"),
     };
-    Asked { payload: redact::request(payload, effects), outcomes }
+    let mut payload = redact::request(payload, effects);
+    if record != RequestRecord::default() && !outcomes.is_empty() {
+        insert_record(&mut payload, &record);
+    }
+    Asked { payload, outcomes }
 }
 
-/// Returns the start of a script as a JSON array, for the log entry.
-fn beginning_of(staged: &StagedBody, redact: fn(&str) -> String) -> Vec<u8> {
+/// Returns the start of a script as a JSON array, and whether that lacks a part of the script.
+fn beginning_of(staged: &StagedBody, redact: fn(&str) -> String) -> (Vec<u8>, bool) {
     let mut beginning = Vec::new();
     let read = File::open(staged.path())
-        .and_then(|file| file.take(SCRIPT_BYTES_SHOWN).read_to_end(&mut beginning));
-    if let Err(error) = read {
+        .and_then(|file| file.take(SCRIPT_BYTES_SHOWN as u64 + 1).read_to_end(&mut beginning));
+    if let Err(error) = &read {
         log::warn!("cannot read the script to quote it in its log entry: {error}");
     }
+    let is_cut = read.is_err() || beginning.len() > SCRIPT_BYTES_SHOWN;
+    beginning.truncate(SCRIPT_BYTES_SHOWN);
     let sql = String::from_utf8_lossy(&beginning);
     let mut shown = redact(&sql);
-    // Otherwise the length shows the cut.
-    if shown.len() != sql.len() && beginning.len() as u64 == SCRIPT_BYTES_SHOWN {
+    // Older releases recognise the cut by this suffix, or by the length.
+    if is_cut && shown.len() != sql.len() {
         shown.push_str(TRUNCATED);
     }
-    json!([shown]).to_string().into_bytes()
+    (json!([shown]).to_string().into_bytes(), is_cut)
 }

@@ -122,7 +122,8 @@ impl Writer {
         let after = after.after_load(id, stamp, &Command::origin(&entry.body));
         self.save_outbox()?;
         let file = self.saver().bodies.consume(&sha256, id.index)?;
-        let replaced = self.machine.replace_as(after, file.path());
+        let replaced =
+            self.machine.replace_as(after, file.path(), &Command::load_sender(&entry.body));
         self.saver().bodies.end_use(&sha256, &file, matches!(replaced, Ok(Ok(()))));
         replaced?.map_err(|unusable| Fault::damaged(&unusable.to_string()))?;
         log::warn!("the load in entry {} has replaced the database that was stuck", id.index);

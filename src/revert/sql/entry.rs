@@ -16,10 +16,10 @@ use super::plan::RevertPlan;
 use super::reverted_entry::RevertedEntry;
 use super::script::{RevertOptions, RevertScript};
 use super::staging::TableShape;
-use crate::command::history::LoggedStatement;
 use crate::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::compare::{self, Change, Comparison, Difference};
 use crate::db::dump::RowStorage;
+use crate::db::history::LoggedStatement;
 use crate::db::past::LocalPast;
 use crate::util::advice::advice;
 

@@ -15,17 +15,17 @@ use serde::{Deserialize, Serialize};
 use super::later_writes::{KeyReuse, LaterWrites};
 use super::staging::{staged, values};
 use super::target::RevertTarget;
-use crate::command::history::{self, LoggedStatement};
 use crate::compare;
 use crate::compare::changed_rows::{Presence, RowFinder, RowKey, TableRows};
 use crate::compare::schema::{FileSchema, TableInfo};
 use crate::db::class::StatementClass;
 use crate::db::dump::literal::literal_of;
+use crate::db::history::LoggedStatement;
+use crate::db::lexer;
 use crate::db::past::{LocalPast, PastKind, PastStep};
 use crate::db::splitter::Splitter;
 use crate::db::state_pages::StatePages;
 use crate::db::virtual_file::VirtualDatabase;
-use crate::db::{lexer, part};
 use crate::memory;
 
 /// Memory for the rows of one table that came or went, which is enough for about 250,000.
@@ -149,7 +149,7 @@ fn may_borrow_key(
     has_feeders: bool,
 ) -> bool {
     // The script of a revert or a restore writes only the rows that remain.
-    if changes.iter().all(|change| part::is_own_script(&change.sql)) {
+    if changes.iter().all(|change| change.own_comment().is_some()) {
         return false;
     }
     let writes = LaterWrites::of_entry(changes);
@@ -375,7 +375,7 @@ impl TableHistory {
     /// Such a revert replaces only the rows that the reverted entries have replaced.
     fn is_revert_within(&self, changes: &[LoggedStatement]) -> bool {
         let [script] = changes else { return false };
-        let reverted = RevertTarget::of_comment(&script.sql);
+        let reverted = RevertTarget::reverted_by(script);
         reverted.is_some_and(|(target, is_partial)| {
             !is_partial && target.request.is_none() && target.first > self.after
         })
@@ -406,7 +406,7 @@ impl EntryEffect {
     fn of(changes: &[LoggedStatement], schema: &FileSchema, name: &str, key: &[String]) -> Self {
         let texts = changes.iter().map(|change| change.sql.as_str());
         let reuse = |table| LaterWrites::of_entry(changes).reuse(table, key, &[schema]);
-        if texts.clone().any(history::is_partial)
+        if changes.iter().any(LoggedStatement::is_partial)
             || schema.find("table", name).map(reuse) != Some(KeyReuse::None)
         {
             return Self::MayReplace;

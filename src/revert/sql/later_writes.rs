@@ -6,14 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::target::RevertTarget;
-use crate::command::history::{self, LoggedStatement};
 use crate::compare::schema::{
     FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of,
 };
 use crate::db::class::StatementClass;
 use crate::db::dump::literal::quote_name;
+use crate::db::history::LoggedStatement;
 use crate::db::lexer::{self, Token};
-use crate::db::part::own_comment;
 
 /// No quoted column has this name.
 const ALL_BUT_FIRST: &str = "-";
@@ -167,25 +166,19 @@ impl LaterWrites {
     /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
     /// come first.
     pub(super) fn note(&mut self, own: RevertTarget, change: &LoggedStatement) {
-        let sql = change.sql.as_str();
-        let mut tokens: Vec<_> = lexer::non_blank(sql).collect();
-        tokens.pop_if(|token| token.is_sign(";"));
-        let statements = tokens.rsplit(|token| token.is_sign(";"));
-        // A text may have failed after its first statements.
-        let is_single = statements.clone().count() == 1 && !history::is_partial(sql);
-        let has_failed = change.has_failed && !tokens.iter().any(|it| it.is_word("fail"));
-        if is_single && (has_failed || change.rows == Some(0)) || self.is_undone(change) {
+        if self.is_undone(change) || !change.may_have_changed() {
             return;
         }
-        match RevertTarget::of_comment(sql) {
-            Some(_) if has_failed => {}
+        match RevertTarget::reverted_by(change) {
             Some((other, false)) if other.first > own.last && other.request.is_none() => {
                 self.reverted.push(other);
             }
             Some((other, _)) if other.overlaps(own) => {
                 self.is_reverted = true;
                 if other == own
-                    && own_comment(sql).is_some_and(|it| it.contains(RevertTarget::WITH_FILE))
+                    && change
+                        .own_comment()
+                        .is_some_and(|comment| comment.contains(RevertTarget::WITH_FILE))
                 {
                     // Its file would not have the rows that are wrong again.
                     let is_intact = |entry: &u64| {
@@ -198,12 +191,20 @@ impl LaterWrites {
                 self.has_revert = true;
                 self.partly_reverted.push(other);
                 if other.last <= own.first {
-                    self.earlier_revert = RevertTarget::except_deleted(sql).or(self.earlier_revert);
+                    self.earlier_revert =
+                        RevertTarget::except_deleted(change).or(self.earlier_revert);
                 }
             }
             None => {
-                self.is_whole &= !history::is_partial(sql);
-                statements.for_each(|statement| self.note_statement(statement));
+                self.is_whole &= !change.is_partial();
+                for statement in change.statements().iter().rev() {
+                    if statement.outcome.may_have_changed() {
+                        let tokens = lexer::non_blank(statement.sql);
+                        self.note_statement(&Vec::from_iter(
+                            tokens.filter(|token| !token.is_sign(";")),
+                        ));
+                    }
+                }
             }
         }
     }

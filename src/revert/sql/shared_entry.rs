@@ -7,17 +7,19 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::error::RevertError;
-use crate::command::history::{self, LEFT_OUT, LoggedStatement};
+use crate::command::record::StatementOutcome;
 use crate::command::{Batch, Stamp, parse_statements};
 use crate::compare::{self, Comparison, Purpose};
 use crate::db::apply::Task;
+use crate::db::history::{ExecutedStatement, LEFT_OUT, LoggedStatement};
 use crate::db::outcome::StatementResult;
 use crate::db::rehearse;
 use crate::db::unless_files_fail;
 use crate::db::virtual_file::ScratchCopy;
+use crate::db::{lexer, redact};
 use crate::raft::EntryId;
 
 /// A second run has a clock that is this far off: a year, a day, an hour, a minute and a second.
@@ -123,17 +125,10 @@ impl SharedEntry {
         for request in requests {
             let (mut texts, mut counts) = (Vec::new(), Vec::new());
             for change in request {
-                let LoggedStatement { sql, parameters, .. } = change;
-                let is_cut = history::is_partial(sql) || parameters.contains(&json!([LEFT_OUT]));
-                if change.has_failed || change.is_rolled_back || is_cut && history::is_no_op(change)
-                {
-                    continue;
+                if let Some((text, count)) = to_replay(change)? {
+                    texts.push(text);
+                    counts.push(count);
                 }
-                if is_cut {
-                    return Err(RevertError::Inseparable(CUT));
-                }
-                texts.push([vec![json!(sql)], parameters.clone()].concat());
-                counts.push(change.rows);
             }
             let parsed = parse_statements(json!(texts).to_string().as_bytes());
             let Ok((statements, _)) = parsed else { continue };
@@ -152,6 +147,36 @@ impl SharedEntry {
         }
         Ok(copy)
     }
+}
+
+/// The SQL and the parameters that repeat what a text has committed, with the rows that it must
+/// count. Returns `None` if it has committed nothing.
+fn to_replay(change: &LoggedStatement) -> Result<Option<(Vec<Value>, Option<u64>)>, RevertError> {
+    let LoggedStatement { sql, parameters, .. } = change;
+    let is_whole = !change.is_partial() && !parameters.contains(&json!([LEFT_OUT]));
+    if change.is_rolled_back || change.has_failed && !change.is_recorded() {
+        return Ok(None);
+    }
+    if is_whole && !change.has_failed {
+        return Ok(Some(([vec![json!(sql)], parameters.clone()].concat(), change.rows)));
+    }
+    if !change.may_have_changed() {
+        return Ok(None);
+    }
+    // The log has the values of the statements that changed rows, unless they were parameters.
+    let mut committed = String::new();
+    for ExecutedStatement { sql, outcome, .. } in change.statements() {
+        let lacks_values = || lexer::non_blank(sql).any(redact::is_variable);
+        if outcome == StatementOutcome::Changed && !lacks_values() {
+            committed += sql;
+        } else if outcome.may_have_changed() {
+            return Err(RevertError::Inseparable(CUT));
+        }
+    }
+    if change.is_partial() {
+        return Err(RevertError::Inseparable(CUT));
+    }
+    Ok(Some((vec![json!(committed)], None)))
 }
 
 /// Fails if the query of `test` has a row for a changed table. In it, `main` is the state after the

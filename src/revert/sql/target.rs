@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use crate::db::history::LoggedStatement;
 use crate::db::part::REVERT_COMMENT;
 
 /// One entry, one of its requests, or a range of entries.
@@ -23,10 +24,10 @@ impl RevertTarget {
     /// Marks a revert that has written rows or statements to the file of `--conflicts`.
     pub(super) const WITH_FILE: &str = "with conflicts ";
 
-    /// What the script `sql` has reverted, if it has such a comment.
-    pub(super) fn except_deleted(sql: &str) -> Option<Self> {
-        let (target, _) = Self::of_comment(sql)?;
-        sql.split_once("*/")?.0.ends_with(Self::EXCEPT_DELETED).then_some(target)
+    /// What the `script` has reverted, if it has such a comment.
+    pub(super) fn except_deleted(script: &LoggedStatement) -> Option<Self> {
+        let (target, _) = Self::reverted_by(script)?;
+        script.own_comment()?.strip_suffix("*/")?.ends_with(Self::EXCEPT_DELETED).then_some(target)
     }
 
     pub(crate) fn entry(entry: u64, request: Option<usize>) -> Self {
@@ -44,9 +45,10 @@ impl RevertTarget {
         })
     }
 
-    /// What the script `sql` has reverted, and whether it has kept a part or moved newer rows.
-    pub(crate) fn of_comment(sql: &str) -> Option<(Self, bool)> {
-        let (entries, mut rest) = sql.strip_prefix(REVERT_COMMENT)?.split_once(' ')?;
+    /// What the `script` has reverted, and whether it has kept a part or moved newer rows.
+    pub(crate) fn reverted_by(script: &LoggedStatement) -> Option<(Self, bool)> {
+        let (entries, mut rest) =
+            script.own_comment()?.strip_prefix(REVERT_COMMENT)?.split_once(' ')?;
         let mut target = Self::parse(entries)?;
         if let Some(numbered) = rest.strip_prefix("request ") {
             let number;

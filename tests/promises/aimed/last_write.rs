@@ -184,3 +184,114 @@ fn client_revert_behind_thousands_of_statements() {
     session(&server, &format!("{MISTAKE}; {logger}; {logger}; {logger}; {REVERT}")).expect();
     assert_rows(&server, 2, 3000);
 }
+
+#[test]
+fn client_revert_of_a_command_with_several_writes() {
+    let server = shop();
+    let purge = r"printf 'DELETE FROM customer WHERE id = 1;\nSELECT 1;\nDELETE FROM customer;\nDELETE FROM customer;\n' >a.sql";
+    let mistakes = [
+        "quorlite script a.sql",
+        "quorlite <a.sql",
+        "quorlite sqlite3 shop.db <a.sql",
+        "(echo id; seq 3 9) | quorlite import --batch 2 - customer",
+    ];
+    for (mistake, readings) in mistakes.into_iter().zip(1..) {
+        session(&server, &format!("{purge}; {READING}; {mistake}; {REVERT}")).expect();
+        assert_rows(&server, 2, readings);
+        assert_eq!(session(&server, &format!("{mistake}; {REVERT}; {REVERT}")).status, Some(1));
+        assert_rows(&server, 2, readings);
+    }
+}
+
+/// A command that pipes each statement into one client, and has a logger write after each.
+fn interleaved(statements: &[&str]) -> String {
+    let step = |sql: &&str| {
+        let has_run = format!("quorlite history -n 1 2>/dev/null | grep -F '{sql};' >&2");
+        let wait = format!("for _ in $(seq 600); do {has_run} && break; sleep 0.1; done");
+        format!("echo '{sql};'; {wait}; setsid -w {READING} >&2;")
+    };
+    format!("({}) | quorlite", statements.iter().map(step).collect::<String>())
+}
+
+#[test]
+fn client_revert_of_a_command_that_a_logger_has_split() {
+    let server = shop();
+    let deletes = ["DELETE FROM customer WHERE id = 1", "DELETE FROM customer WHERE id = 2"];
+    let mistake = interleaved(&deletes);
+    let ran = session(&server, &format!("{mistake}; quorlite revert last --dry-run; {REVERT}"));
+    assert!(ran.status == Some(0) && ran.stderr.contains("2 parts"), "{ran:?}");
+    assert_rows(&server, 2, 2);
+
+    // The first part cannot be reverted while the second is in effect.
+    let dependent = ["INSERT INTO customer VALUES(3)", "DROP TABLE customer"];
+    let refused = session(&server, &format!("{}; {REVERT}", interleaved(&dependent)));
+    let (why, steps) = refused.stderr.split_once("in this order:").expect(&refused.stderr);
+    assert!(refused.status == Some(1) && why.contains("nothing was changed"), "{refused:?}");
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 1);
+    session(&server, steps).expect();
+    assert_rows(&server, 2, 4);
+}
+
+#[test]
+fn client_revert_of_one_input_of_the_interactive_shell() {
+    let server = shop();
+    let shell = format!("quorlite; {REVERT}");
+    let start = format!("PATH=${{0%/*}}:$PATH; export QUORLITE_HOST={}; {shell}", server.http());
+    let mut terminal = Pty::start_under(server.scratch(), &["sh", "-c", &start], &[]);
+    terminal.expect("> ");
+    terminal.press("INSERT INTO reading(v) VALUES(1);\n");
+    terminal.expect("1 row affected");
+    terminal.expect("> ");
+    terminal.press("DELETE FROM customer;\n");
+    terminal.expect("2 rows affected");
+    terminal.expect("> ");
+    terminal.press(".quit\n");
+    terminal.ends(0);
+    assert_rows(&server, 2, 1);
+}
+
+#[test]
+fn client_revert_of_a_mistake_in_another_login() {
+    let server = shop();
+    follow_the_list(
+        &server,
+        &session(&server, &format!("{READING}; setsid -w {MISTAKE}; {REVERT}")),
+    );
+    assert_rows(&server, 2, 1);
+    let job = "setsid -w quorlite execute 'UPDATE reading SET v = v + 1'";
+    session(&server, &format!("{job}; {MISTAKE}; {job}; {REVERT}")).expect();
+    assert_rows(&server, 2, 1);
+    assert_eq!(server.value("SELECT v FROM reading"), 3);
+}
+
+#[test]
+fn client_revert_by_a_caller_with_a_name() {
+    let server = shop();
+    let named =
+        |name: &str, line: &str| session(&server, &format!("QUORLITE_CALLER={name} {line}"));
+    named("deploy", READING).expect();
+    named("deploy", MISTAKE).expect();
+    named("logger", "quorlite execute 'UPDATE reading SET v = 2'").expect();
+    server.execute(&["INSERT INTO reading(v) VALUES(3)"]);
+    named("other", REVERT).fails(1, "no recent write of yours");
+    named("deploy", REVERT).expect();
+    named("deploy", REVERT).fails(1, "already");
+    assert_rows(&server, 2, 2);
+    assert_eq!(server.value("SELECT sum(v) FROM reading"), 5);
+}
+
+#[test]
+fn client_revert_names_the_failed_command_that_it_skips() {
+    let server = shop();
+    let failures = [
+        ("quorlite execute 'DELETE FROM custmer'", "DELETE FROM custmer (failed"),
+        (r"printf 'BEGIN;\nDELETE FROM customer;\nROLLBACK;\n' | quorlite", "a later command"),
+    ];
+    for ((failure, notice), readings) in failures.into_iter().zip(1..) {
+        let ran = session(&server, &format!("{READING}; {failure} || true; {REVERT}"));
+        assert!(ran.status == Some(0) && ran.stderr.contains(notice), "{ran:?}");
+        assert_rows(&server, 2, readings - 1);
+        enter(&server, &advised(&ran.stderr, "quorlite revert")).expect();
+        assert_rows(&server, 2, readings);
+    }
+}

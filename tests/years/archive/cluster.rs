@@ -171,7 +171,8 @@ fn execute(node: &Handle, sql: &str) {
 }
 
 fn load(node: &Handle, file: &Path, origin: &Lineage) {
-    node.load_from(&mut File::open(file).unwrap(), Accept::File, WAIT_MAX, Some(origin)).unwrap();
+    let (mut file, options) = (File::open(file).unwrap(), crate::node::WriteOptions::default());
+    node.load_from(&mut file, Accept::File, WAIT_MAX, Some(origin), &options).unwrap();
 }
 
 fn wait(what: &str, is_done: impl Fn() -> bool) {

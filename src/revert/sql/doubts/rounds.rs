@@ -11,9 +11,9 @@ use super::file;
 use super::ledger::{RowLedger, open_copy};
 use super::ties::RowTies;
 use super::triggers::{self, TriggerEffect};
-use crate::command::history::LoggedStatement;
 use crate::compare::schema::SchemaObject;
 use crate::compare::{self, Change};
+use crate::db::history::LoggedStatement;
 use crate::db::virtual_file::ScratchCopy;
 use crate::storage::checked_file::CheckedFile;
 

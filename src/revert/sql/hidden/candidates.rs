@@ -13,15 +13,15 @@ use super::StatementList;
 use super::matched_rows::{FilteredWrite, MatchedRows};
 use super::renames::Renames;
 use super::table_changes::{ColumnSet, RowsMatched, TableChanges, has_query, names};
-use crate::command::history::{self, LEFT_OUT, LoggedStatement};
+use crate::command::record::StatementOutcome;
 use crate::compare::schema::{Formula, Trigger, WriteStatement, WriteVerb, name_of};
 use crate::compare::{Change, Comparison};
 use crate::db::class::StatementClass;
 use crate::db::dump::literal::quote_name;
+use crate::db::history::{ExecutedStatement, LEFT_OUT, LoggedStatement};
 use crate::db::lexer::{self, Token};
 use crate::db::part;
 use crate::db::redact;
-use crate::db::splitter::Splitter;
 use crate::memory;
 
 /// Memory for statements, which is enough for about 100,000. Older ones lose their values.
@@ -54,7 +54,7 @@ pub(in crate::revert::sql) struct ReplayCandidates<'p> {
     renames: Renames,
     /// The statements without values so far. A poller repeats one many times.
     known: BTreeSet<String>,
-    /// The entry and number of the last request with a failure, which may have undone all of it.
+    /// The last request that has a failure and no record. The failure may have undone all of it.
     failed: Option<(u64, Option<usize>)>,
     bytes: usize,
 }
@@ -138,60 +138,55 @@ impl<'p> ReplayCandidates<'p> {
 
     /// Takes note of a text as the history lists it. `later` must know the newer ones.
     pub(in crate::revert::sql) fn note(&mut self, change: &LoggedStatement, later: &LaterWrites) {
-        let sql = change.sql.as_str();
-        let (entry, pieces) = (change.entry, Splitter::pieces(sql));
+        let (entry, statements) = (change.entry, change.statements());
         let request = Some((entry, change.request));
-        let is_single = pieces.len() == 1;
-        if change.has_failed {
+        if change.has_failed && !change.is_recorded() {
             self.failed = request;
-            if is_single && !lexer::non_blank(sql).any(|it| it.is_word("fail")) {
-                return;
-            }
         }
         // A rename that was reverted counts too, because writes may have used its name.
-        for piece in &pieces {
-            if lexer::non_blank(piece).next().is_some_and(|first| first.is_word("ALTER")) {
-                self.renames.note_rename(&tokens_of(piece));
+        for ExecutedStatement { sql, outcome, .. } in &statements {
+            if !outcome.is_undone() && StatementClass::of(sql) == StatementClass::Alter {
+                self.renames.note_rename(&tokens_of(sql));
             }
         }
         // These write only what differs, so nothing of them is hidden.
-        let is_own_script = part::is_own_script(sql);
-        self.has_own_script |= is_own_script;
-        if sql.starts_with(part::RESTORE_COMMENT) && !change.has_failed && !later.is_undone(change)
-        {
-            self.note_restore(entry, later);
-        }
-        if is_own_script || later.is_undone(change) {
+        if let Some(comment) = change.own_comment() {
+            self.has_own_script = true;
+            if comment == part::RESTORE_COMMENT && !change.has_failed && !later.is_undone(change) {
+                self.note_restore(entry, later);
+            }
             return;
         }
-        if history::is_partial(sql) {
-            return self.uncertain.add(entry, &format!("(the log lacks a part) {sql}"));
+        if later.is_undone(change) || !change.has_outcome(|outcome| !outcome.is_undone()) {
+            return;
         }
-        let undoes = |it: &&str| {
-            matches!(StatementClass::of(it), StatementClass::Rollback | StatementClass::RollbackTo)
-        };
-        let has_lasted = self.failed != request && !pieces.iter().any(undoes);
+        if change.is_partial() {
+            return self.uncertain.add(entry, &format!("(the log lacks a part) {}", change.sql));
+        }
         let mut parameters = change.parameters.clone();
         // Nothing says which of several statements has taken which value.
-        parameters.retain(|value| is_single && *value != json!([LEFT_OUT]));
-        let matched = if is_single && change.rows == Some(0) {
-            RowsMatched::None
-        } else {
-            RowsMatched::Perhaps
-        };
-        for piece in pieces.into_iter().rev() {
+        parameters.retain(|value| statements.len() == 1 && *value != json!([LEFT_OUT]));
+        for ExecutedStatement { sql, outcome, rows } in statements.into_iter().rev() {
+            if outcome.is_undone() {
+                continue;
+            }
+            let is_certain =
+                !matches!(outcome, StatementOutcome::Unknown | StatementOutcome::PartlyFailed);
             let has_values =
-                !parameters.is_empty() || !lexer::non_blank(piece).any(redact::is_variable);
+                !parameters.is_empty() || !lexer::non_blank(sql).any(redact::is_variable);
             self.note_statement(ReplayCandidate {
                 entry,
                 unix_ms: change.unix_ms,
-                sql: piece.to_owned(),
+                sql: sql.to_owned(),
                 sent: None,
                 parameters: parameters.clone(),
                 may_hide: false,
-                rows: if is_single { change.rows } else { None },
-                matched,
-                is_exact: has_lasted && has_values && !change.is_summarized,
+                rows,
+                matched: if rows == Some(0) { RowsMatched::None } else { RowsMatched::Perhaps },
+                is_exact: is_certain
+                    && self.failed != request
+                    && has_values
+                    && !change.is_summarized,
             });
         }
     }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::ptr;
 
 use serde_json::json;
 
@@ -12,7 +13,6 @@ use super::super::later_rows::open_state;
 use super::super::staging::values;
 use super::candidates::{ReplayCandidate, is_volatile, tokens_of};
 use super::table_changes::{TableChanges, has_query};
-use crate::command::history::{self, LoggedStatement};
 use crate::command::parse_statements;
 use crate::compare::schema::{FileSchema, WriteStatement, name_of, top_level};
 use crate::compare::{self, Comparison};
@@ -20,10 +20,10 @@ use crate::db::bind::Bindings;
 use crate::db::class::StatementClass;
 use crate::db::clock_reads;
 use crate::db::dump::literal::literal_of;
+use crate::db::history::{LEFT_OUT, LoggedStatement};
 use crate::db::lexer::{Token, Tokens};
 use crate::db::past::LocalPast;
 use crate::db::redact;
-use crate::db::splitter::Splitter;
 
 /// Statements that are looked up for one revert. Each opens a state and runs its query again.
 const STATEMENTS_MAX: usize = 1000;
@@ -119,9 +119,13 @@ impl FilteredWrite<'_> {
         state: &FileSchema,
         read: &BTreeSet<String>,
     ) -> Option<u64> {
-        let texts: Vec<_> = changes.iter().map(|it| it.sql.as_str()).collect();
-        let place = (0..changes.len()).rfind(|at| {
-            texts[*at].contains(&self.write.sql) && changes[*at].parameters == self.write.parameters
+        let statements = changes
+            .iter()
+            .flat_map(|text| text.statements().into_iter().map(move |statement| (text, statement)));
+        let statements: Vec<_> = statements.collect();
+        let place = statements.iter().rposition(|(text, statement)| {
+            let parameters = text.parameters.iter().filter(|value| value[0] != LEFT_OUT);
+            statement.sql == self.write.sql && parameters.eq(&self.write.parameters)
         })?;
         let has_actions = read.iter().filter_map(|name| state.find("table", name)).any(|table| {
             table.has_word("cascade")
@@ -135,11 +139,9 @@ impl FilteredWrite<'_> {
             let class = StatementClass::of(sql);
             class.is_control() || class.is_pragma() || class == StatementClass::Query
         };
-        let is_first = texts[..place].iter().all(|sql| {
-            !history::is_partial(sql) && Splitter::pieces(sql).into_iter().all(is_apart)
-        });
-        let is_single = Splitter::pieces(texts[place]).len() == 1;
-        if is_first && is_single { changes[place].rows } else { None }
+        let is_first = statements[..place].iter().all(|(_, statement)| is_apart(statement.sql));
+        let mut earlier = changes.iter().take_while(|text| !ptr::eq(*text, statements[place].0));
+        statements[place].1.rows.filter(|_| is_first && !earlier.any(LoggedStatement::is_partial))
     }
 
     /// A WITH clause that gives the tables in `read` their deleted rows back, or nothing if they

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::super::{RevertError, RevertOptions, RevertPlan};
 use super::RevertScenario;
-use crate::command::history::LoggedStatement;
+use crate::db::history::LoggedStatement;
 use crate::db::redact;
 
 const START: &str = "

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use super::{RevertError, RevertOptions, RevertPlan, SHOP, run};
-use crate::command::history::LoggedStatement;
 use crate::compare::Comparison;
+use crate::db::history::LoggedStatement;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;
 use crate::revert::sql::RevertDoubts;

@@ -1,6 +1,6 @@
 //! The requests of `--follow`. Each may be repeated, so each leaves a frozen node early.
 //!
-//! `command::history` recognises the statements on the table of keys by their beginnings.
+//! `db::history` recognises the statements on the table of keys by their beginnings.
 
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
@@ -8,7 +8,7 @@ use crate::client::results::{ResponseBody, StatementError};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
 use crate::client::sql::import::rows::TOO_LARGE;
-use crate::command::history::IMPORT_START;
+use crate::db::history::IMPORT_START;
 use crate::db::keys::PLAIN;
 use crate::os;
 use crate::util::sql_cause::SqlCause;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{LOAD, LoggedStatement, is_no_op};
+use super::LoggedStatement;
 
 /// A number of requests that have changed the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -18,7 +18,7 @@ pub(crate) struct LaterWrites {
 impl LaterWrites {
     /// Adds a page of the history, the last statement first. The count is exact at the load.
     pub(crate) fn add(&mut self, changes: &[LoggedStatement]) {
-        let load = changes.iter().position(|change| change.sql == LOAD);
+        let load = changes.iter().position(LoggedStatement::is_load);
         let requests =
             changes[..load.unwrap_or(changes.len())].chunk_by(LoggedStatement::is_of_same_request);
         self.count += requests.filter(|request| request.iter().any(has_lasted)).count() as u64;
@@ -35,9 +35,8 @@ impl LaterWrites {
 }
 
 fn has_lasted(change: &LoggedStatement) -> bool {
-    let is_undone = change.has_failed || change.is_rolled_back;
-    // SQLite counts no row that a trigger on a view writes, so a lone request goes by its entry.
-    !change.is_unchanged && (change.request.is_none() || !is_undone && !is_no_op(change))
+    // Without a record, only the entry shows that a trigger on a view has written rows.
+    !change.is_unchanged && (change.request.is_none() || change.may_have_changed())
 }
 
 impl fmt::Display for LaterWrites {

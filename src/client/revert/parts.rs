@@ -1,0 +1,93 @@
+//! Reverts a command that other writes have split into several parts.
+//!
+//! Each part is a transaction of its own, so the whole is not atomic. To come close to that, every
+//! part is rehearsed first, and nothing is changed unless each can be reverted by itself. Otherwise
+//! the user gets the commands that revert the parts one after the other.
+
+use std::io::Write as _;
+
+use super::command::RevertCommand;
+use super::dialogue::{AfterPreview, RevertDialogue, command_for};
+use crate::client::failure::Failure;
+use crate::client::session::{self, Session};
+use crate::revert::RevertTarget;
+
+impl RevertCommand {
+    /// `search` has the report that found the parts.
+    pub(super) fn revert_parts(
+        &self,
+        mut search: RevertDialogue,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let earlier = std::mem::take(&mut search.report.earlier_parts);
+        let parts: Vec<_> = search.report.target.into_iter().chain(earlier).collect();
+        session.terminal.remark(std::mem::take(&mut search.report.choice));
+        (search.report.refusal, search.report.fields, search.file) = (None, None, None);
+        search.report.preview.clear();
+        let rehearsed = search.check_doubt(session).and_then(|()| self.rehearse(&parts, session));
+        let rehearsed = match rehearsed {
+            Ok(rehearsed) => rehearsed,
+            Err(failure) => return search.finish(Err(failure), session),
+        };
+        if search.next == AfterPreview::Ask {
+            let (count, node) = (parts.len(), session.client.node());
+            session::confirm(&format!("This reverts {count} parts on {node}, as shown above."))?;
+        }
+        for (done, mut dialogue) in rehearsed.into_iter().enumerate() {
+            let mut ran = Ok(());
+            if search.next != AfterPreview::Stop {
+                // The revert of a newer part is a later write, which the preview did not show.
+                dialogue.report.shown.clear();
+                (dialogue.next, dialogue.has_skipped) = (AfterPreview::Apply, search.has_skipped);
+                ran = self.execute(&mut dialogue, session);
+            }
+            dialogue.finish(ran, session).map_err(|mut failure| {
+                let steps = steps(&parts[done..], &search);
+                failure.text += &format!(
+                    "\n{done} of {} parts are reverted. These remain:{steps}",
+                    parts.len()
+                );
+                failure
+            })?;
+        }
+        Ok(session.output.flush()?)
+    }
+
+    /// Shows the preview of each part. Fails unless each can be reverted without a decision.
+    fn rehearse(
+        &self,
+        parts: &[RevertTarget],
+        session: &mut Session,
+    ) -> Result<Vec<RevertDialogue>, Failure> {
+        let mut all = Vec::new();
+        for part in parts {
+            let mut dialogue = self.dialogue(session);
+            (dialogue.report.target, dialogue.options.conflicts) = (Some(*part), false);
+            self.execute(&mut dialogue, session)?;
+            let fields = dialogue.report.fields.as_ref();
+            let kept = fields.and_then(|fields| fields.kept_statements.as_ref());
+            let why = match &dialogue.report.refusal {
+                Some((_, why)) => why.as_str(),
+                // Such a statement may be one of the command itself.
+                None if kept.is_some_and(|kept| !kept.is_empty()) => {
+                    "later statements set its values"
+                }
+                None => {
+                    all.push(dialogue);
+                    continue;
+                }
+            };
+            return Err(Failure::refused(format!(
+                "nothing was changed, because {part} cannot be reverted by itself: {why}\nRevert the \
+                 parts of your last command in this order:{}",
+                steps(parts, &dialogue)
+            )));
+        }
+        Ok(all)
+    }
+}
+
+fn steps(parts: &[RevertTarget], dialogue: &RevertDialogue) -> String {
+    let step = |part: &RevertTarget| command_for(*part).and([dialogue.source.clone()]);
+    parts.iter().map(step).fold(String::new(), |all, step| format!("{all}\n  {step}"))
+}

@@ -1,0 +1,202 @@
+//! The writer's record of what became of each statement of a request.
+//!
+//! SQL text cannot show whether a statement matched a row, fired a trigger or was rolled back. The
+//! writer knows that, so it stores it with the request, and `history` and `revert` read it back.
+//!
+//! A request is a list of *texts*, and each text may hold several statements. Nearly every text is
+//! one statement that changed rows or controls the transaction. The record lists only the other
+//! texts, so an ordinary write needs no bytes for it. A flag in the entry's header distinguishes
+//! such a write from one of an older release, which has no record.
+//!
+//! The encoding is text, because it shares a field with the sender (see [`super::sender`]). In
+//! `v1q 0:u 2:c3,r !3`:
+//!
+//! | part | meaning |
+//! |---|---|
+//! | `v1` | the version |
+//! | `q` | the origin: `r` request, `q` queue, `s` script, `S` script of which the entry has a part |
+//! | `0:u` | text 0 is one statement, which matched no row |
+//! | `2:c3,r` | text 2 is two statements: one changed 3 rows, and one only read |
+//! | `!3` | the texts from position 3 on failed or were rolled back |
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+
+use serde::{Deserialize, Serialize};
+
+/// Begins a record of any version.
+pub(super) const PREFIX: char = 'v';
+
+/// A reader treats a record of any other version as missing.
+const VERSION: &str = "v1";
+
+/// The way in which a request reached the writer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WriteOrigin {
+    /// A batch of the write queue, which may hold the requests of several clients.
+    Queue,
+    /// SQL text that was uploaded and ran in one transaction, such as a dump or a revert.
+    Script,
+    /// A database file that replaced the database.
+    File,
+    /// An HTTP request, or a transaction of a session.
+    #[default]
+    #[serde(other)]
+    Request,
+}
+
+/// What became of one statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StatementOutcome {
+    /// It wrote rows or definitions, itself or through a trigger, and was committed.
+    Changed,
+    /// It is a committed INSERT, UPDATE or DELETE that wrote no row.
+    Unmatched,
+    /// It changed pages, but no row and no definition, as VACUUM does.
+    Maintenance,
+    /// It only read, set an option or controlled the transaction.
+    Read,
+    RolledBack,
+    /// It failed before it had written anything, or it never ran.
+    Failed,
+    /// It failed after its triggers had written. SQLite undoes their work, except after
+    /// `RAISE(FAIL)`, and does not report which of the two it did.
+    Aborted,
+    /// It failed and kept the rows that it had written, as `UPDATE OR FAIL` does.
+    PartlyFailed,
+    /// An older release did not record it, and the SQL text leaves it open.
+    #[serde(other)]
+    Unknown,
+}
+
+const OUTCOME_LETTERS: [(StatementOutcome, char); 8] = [
+    (StatementOutcome::Changed, 'c'),
+    (StatementOutcome::Unmatched, 'u'),
+    (StatementOutcome::Maintenance, 'm'),
+    (StatementOutcome::Read, 'r'),
+    (StatementOutcome::RolledBack, 'b'),
+    (StatementOutcome::Failed, 'f'),
+    (StatementOutcome::Aborted, 'a'),
+    (StatementOutcome::PartlyFailed, 'p'),
+];
+
+/// The letter of each origin, and whether the entry has only the beginning of the script.
+const ORIGIN_LETTERS: [((WriteOrigin, bool), char); 4] = [
+    ((WriteOrigin::Request, false), 'r'),
+    ((WriteOrigin::Queue, false), 'q'),
+    ((WriteOrigin::Script, false), 's'),
+    ((WriteOrigin::Script, true), 'S'),
+];
+
+impl StatementOutcome {
+    pub(crate) fn may_have_changed(self) -> bool {
+        matches!(self, Self::Changed | Self::PartlyFailed | Self::Unknown)
+    }
+
+    /// Whether it is a write that was, or may have been, committed. One that matched no row counts,
+    /// because it might have matched rows without an earlier mistake.
+    pub(crate) fn is_write(self) -> bool {
+        self.may_have_changed() || self == Self::Unmatched
+    }
+
+    /// Whether it failed without keeping rows, or was rolled back.
+    pub(crate) fn is_undone(self) -> bool {
+        matches!(self, Self::RolledBack | Self::Failed | Self::Aborted)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StatementRecord {
+    pub(crate) outcome: StatementOutcome,
+    /// The rows that an INSERT, UPDATE or DELETE counted. The only statement of a text has none
+    /// here, because the entry holds the count of each text anyway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rows: Option<u32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RequestRecord {
+    pub(crate) origin: WriteOrigin,
+    /// Whether the entry holds only the beginning of the script.
+    pub(crate) is_script_cut: bool,
+    /// The statements of the texts that are not ordinary, by the position of the text.
+    pub(crate) texts: BTreeMap<usize, Vec<StatementRecord>>,
+    /// Set if the request ended with a failure or a rollback. No text from this position on has a
+    /// committed write, including the texts that the entry omits.
+    pub(crate) undone_from: Option<usize>,
+}
+
+impl RequestRecord {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.strip_prefix(VERSION)?.split(' ');
+        let (origin, is_script_cut) = value_for(&ORIGIN_LETTERS, parts.next()?.parse().ok()?)?;
+        let mut record = Self { origin, is_script_cut, ..Self::default() };
+        for part in parts {
+            if let Some(end) = part.strip_prefix('!') {
+                record.undone_from = Some(end.parse().ok()?);
+            } else {
+                let (position, statements) = part.split_once(':')?;
+                let statements = statements.split_terminator(',').map(parse_statement);
+                record.texts.insert(position.parse().ok()?, statements.collect::<Option<_>>()?);
+            }
+        }
+        Some(record)
+    }
+}
+
+fn parse_statement(text: &str) -> Option<StatementRecord> {
+    let mut letters = text.chars();
+    let outcome = value_for(&OUTCOME_LETTERS, letters.next()?)?;
+    let digits = Some(letters.as_str()).filter(|digits| !digits.is_empty());
+    Some(StatementRecord { outcome, rows: digits.map(str::parse).transpose().ok()? })
+}
+
+fn value_for<T: Copy>(table: &[(T, char)], letter: char) -> Option<T> {
+    table.iter().find(|(_, own)| *own == letter).map(|(value, _)| *value)
+}
+
+/// A value without a letter gets one that makes the record unreadable.
+fn letter_for<T: PartialEq>(table: &[(T, char)], value: &T) -> char {
+    table.iter().find(|(own, _)| own == value).map_or('?', |(_, letter)| *letter)
+}
+
+impl fmt::Display for RequestRecord {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let origin = letter_for(&ORIGIN_LETTERS, &(self.origin, self.is_script_cut));
+        write!(out, "{VERSION}{origin}")?;
+        for (position, statements) in &self.texts {
+            write!(out, " {position}:")?;
+            for (place, StatementRecord { outcome, rows }) in statements.iter().enumerate() {
+                out.write_str(if place == 0 { "" } else { "," })?;
+                out.write_char(letter_for(&OUTCOME_LETTERS, outcome))?;
+                rows.map_or(Ok(()), |rows| write!(out, "{rows}"))?;
+            }
+        }
+        self.undone_from.map_or(Ok(()), |end| write!(out, " !{end}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_read_as_it_was_written() {
+        let record = RequestRecord::parse("v1q 0:u 2:c3,r !3").unwrap();
+        assert_eq!((record.origin, record.undone_from), (WriteOrigin::Queue, Some(3)));
+        let changed = StatementRecord { outcome: StatementOutcome::Changed, rows: Some(3) };
+        assert_eq!((record.texts[&2].len(), record.texts[&2][0]), (2, changed));
+        for text in ["v1r", "v1S", "v1s", "v1q 0:u 2:c3,r !3", "v1r 1: 7:m,b,f,a,p"] {
+            assert_eq!(RequestRecord::parse(text).unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn an_unknown_or_damaged_record_is_not_read() {
+        for text in ["", "v2r", "v10r", "v1", "v1x", "v1r 0", "v1r 0:z", "v1r 0:c-1", "v1r !"] {
+            assert_eq!(RequestRecord::parse(text), None, "{text}");
+        }
+    }
+}

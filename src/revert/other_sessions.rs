@@ -1,0 +1,63 @@
+//! Decides whether a later write from another terminal makes `revert last` ask.
+//!
+//! A command that the user ran through `ssh` or `docker exec` has a session of its own, and so has
+//! each run of a cron job. No recorded fact tells the two apart unless the user sets
+//! `QUORLITE_CALLER`. Release 0.5.0 reverted such a write, and 0.6.0 ignored it. To keep scripts
+//! working next to a logger, a *routine* write is still ignored, and any other one is listed:
+//!
+//! * Another command has sent the same statements with other values, or the same command did so
+//!   before the caller's write.
+//! * It is a single request that inserted one row, like the first run of a logger.
+//!
+//! This rule never selects the write to revert. It only decides whether to refuse.
+
+use std::collections::BTreeMap;
+
+use super::candidates::FoundWrite;
+
+/// Different statements that are followed. A later one beyond these is not noticed, but so many
+/// different ones include one that is not routine.
+const KINDS_MAX: usize = 1024;
+
+/// Takes the writes from the newest to the oldest.
+#[derive(Default)]
+pub(super) struct OtherSessions(BTreeMap<u64, SimilarWrites>);
+
+struct SimilarWrites {
+    newest: FoundWrite,
+    /// The entry of the oldest one, if there are several.
+    oldest: Option<u64>,
+    has_several_commands: bool,
+}
+
+impl OtherSessions {
+    pub(super) fn note(&mut self, found: &FoundWrite) {
+        if let Some(similar) = self.0.get_mut(&found.kind) {
+            let command = found.command();
+            similar.has_several_commands |=
+                command.is_none() || command != similar.newest.command();
+            similar.oldest = Some(found.target.first);
+        } else if self.0.len() < KINDS_MAX {
+            let newest = found.clone();
+            let first = SimilarWrites { newest, oldest: None, has_several_commands: false };
+            self.0.insert(found.kind, first);
+        }
+    }
+
+    /// The newest write of each kind that came after `own`, the newest first. Each comes with
+    /// whether it is routine.
+    pub(super) fn after(&self, own: &FoundWrite) -> Vec<(&FoundWrite, bool)> {
+        let later = self.0.values().filter(|similar| similar.newest.is_after(own));
+        let mut all: Vec<_> =
+            later.map(|similar| (&similar.newest, similar.is_routine(own))).collect();
+        all.sort_by_key(|(found, _)| std::cmp::Reverse((found.target.last, found.target.request)));
+        all
+    }
+}
+
+impl SimilarWrites {
+    fn is_routine(&self, own: &FoundWrite) -> bool {
+        self.has_several_commands
+            || self.oldest.map_or(self.newest.inserts_one_row, |entry| entry <= own.target.last)
+    }
+}

@@ -1,0 +1,111 @@
+//! Collects the entries that one client command has written.
+//!
+//! `quorlite script` and `import --batch` write many entries, and `revert last` must revert them
+//! all. Consecutive entries form one range. A write of somebody else in between splits the command
+//! into parts, because a revert of the whole range would revert that write too.
+
+use std::collections::HashMap;
+
+use super::sql::RevertTarget;
+use crate::command::sender::CommandId;
+
+/// Each part is a revert of its own, which reads all later writes. More parts would take minutes.
+pub(super) const PARTS_MAX: usize = 200;
+
+/// Bounds the memory if the history is full of a cron job's runs.
+const COMMANDS_MAX: usize = 1024;
+
+/// Takes the requests from the newest to the oldest.
+#[derive(Default)]
+pub(super) struct CommandParts {
+    commands: HashMap<CommandId, CommandWrites>,
+    /// The command whose oldest part the next request may extend.
+    open: Option<CommandId>,
+}
+
+#[derive(Default)]
+pub(super) struct CommandWrites {
+    /// The newest first. Each begins with a request that changed data.
+    pub(super) parts: Vec<RevertTarget>,
+    /// The newest entry of an open part that has changed nothing so far.
+    unchanged_end: Option<u64>,
+    /// Whether the command may have written before the oldest request so far.
+    pub(super) continues: bool,
+}
+
+/// A request that the history lists.
+#[derive(Clone, Copy)]
+pub(super) struct CommandRequest {
+    pub(super) command: CommandId,
+    /// It has a request number if another sender shares its entry.
+    pub(super) target: RevertTarget,
+    pub(super) has_changed: bool,
+    pub(super) continues: bool,
+}
+
+impl CommandParts {
+    /// Notes a request that does not belong to a known command.
+    pub(super) fn interrupt(&mut self) {
+        self.open = None;
+    }
+
+    /// A command that `is_needed` is collected regardless of the limit on their number.
+    pub(super) fn note(&mut self, request: CommandRequest, is_needed: bool) {
+        let CommandRequest { command, target, has_changed, continues } = request;
+        let is_whole_entry = target.request.is_none();
+        let was_open = self.open == Some(command) && is_whole_entry;
+        self.open = Some(command).filter(|_| is_whole_entry);
+        if !is_needed && self.commands.len() >= COMMANDS_MAX && self.get(command).is_none() {
+            return self.interrupt();
+        }
+        let writes = self.commands.entry(command).or_default();
+        writes.continues = continues;
+        // A later request of the command that changed nothing belongs to the range. Otherwise the
+        // revert would treat it as a later write that must stay in effect.
+        if !was_open {
+            writes.unchanged_end = Some(target.last);
+        }
+        if !has_changed {
+            return;
+        }
+        match writes.unchanged_end.take() {
+            Some(last) if writes.parts.len() <= PARTS_MAX => {
+                writes.parts.push(RevertTarget { last, ..target });
+            }
+            _ => writes.parts.last_mut().into_iter().for_each(|part| part.first = target.first),
+        }
+    }
+
+    pub(super) fn get(&self, command: CommandId) -> Option<&CommandWrites> {
+        self.commands.get(&command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::sender::SenderMark;
+
+    /// One letter for each entry from 1 on: `c` changed data, `u` did not, `s` is a request of a
+    /// shared entry, and `x` is another command's.
+    fn parts(entries: &str) -> Vec<String> {
+        let id = |mark| SenderMark::parse(mark).unwrap().command().unwrap();
+        let (own, mut all) = (id("a.+400"), CommandParts::default());
+        for (place, letter) in entries.char_indices().rev() {
+            let command = if letter == 'x' { id("b.+400") } else { own };
+            let target = RevertTarget::entry(place as u64 + 1, (letter == 's').then_some(2));
+            let has_changed = letter != 'u';
+            all.note(CommandRequest { command, target, has_changed, continues: false }, false);
+        }
+        all.get(own).unwrap().parts.iter().map(|part| part.numbers()).collect()
+    }
+
+    #[test]
+    fn only_the_writes_of_others_split_a_command() {
+        assert_eq!(parts("xucucux"), ["3..6"]);
+        assert_eq!(parts("ccxuxc"), ["6", "1..2"]);
+        assert_eq!(parts("cuxucu"), ["5..6", "1..2"]);
+        assert_eq!(parts("ccscc"), ["4..5", "3", "1..2"]);
+        assert_eq!(parts(&"cx".repeat(2 * PARTS_MAX)).len(), PARTS_MAX + 1);
+    }
+}

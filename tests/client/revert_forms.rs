@@ -1,0 +1,159 @@
+//! Comments, whitespace, the length of a statement and batching never change the result of a revert.
+//!
+//! Each seed draws a mistake and some later statements. They are sent in several forms, and every
+//! form must give the same verdict and the same rows as one plain request for each statement. If the
+//! revert succeeds, the rows must be those that plain SQLite gets without the mistake.
+
+use serde_json::{Value, json};
+
+use super::program::quorlite;
+use crate::support::server::Server;
+use crate::support::{Random, environment_number};
+
+const SETUP: &str = "DROP TABLE IF EXISTS users;
+    CREATE TABLE users(id INTEGER PRIMARY KEY, roles, active CHECK (active < 9), credit);
+    INSERT INTO users VALUES(1, 'guest;trial', 1, 10), (2, 'staff', 1, 20), (3, 'fail', 1, 30)";
+
+const ROWS: &str = "SELECT group_concat(concat_ws('|', id, roles, active, credit), ' ')
+    FROM (SELECT * FROM users ORDER BY id)";
+
+/// In these statements, `~` stands for whitespace and `#` for an id.
+const MISTAKES: [&str; 3] = [
+    "UPDATE~users~SET~active = 0",
+    "UPDATE~users~SET~credit = credit + 100",
+    "DELETE~FROM~users~WHERE~id = #",
+];
+
+const LATER: [&str; 9] = [
+    "UPDATE~users~SET~active = 0~WHERE~id = #",
+    "WITH~g~AS~(SELECT 'a;b')~UPDATE~users~SET~active = 0~WHERE~id = #",
+    "UPDATE~users~SET~active = 0~WHERE~roles = 'guest;trial'",
+    "UPDATE~users~SET~credit = credit - 1~WHERE~id = #",
+    "UPDATE~users~SET~roles = '; DELETE FROM users; --'~WHERE~id = #",
+    "UPDATE~users~SET~credit = 0~WHERE~id = 99",
+    "INSERT~OR IGNORE~INTO~users~VALUES(1#, 'new', 1, 0)",
+    "DELETE~FROM~users~WHERE~id = #",
+    "SELECT~count(*),~'; UPDATE users SET active = 0'~FROM~users",
+];
+
+/// These misled the releases that read outcomes from the text.
+const SPACES: [&str; 8] = [
+    " ",
+    "\r\n\t",
+    " -- over; select\n",
+    "/*;*/",
+    " /* fail; rollback to a; */ ",
+    " -- ' \" [\n",
+    "/* revert of entry 1 */",
+    "/* restore of tables */",
+];
+
+/// Release 0.6.0 took a statement of the first two lengths for a truncated script.
+const LENGTHS: [usize; 3] = [4096, 4098, 9000];
+
+#[derive(Clone, Copy, Debug)]
+enum Batching {
+    Requests,
+    OneRequest,
+    OneText,
+    TextWithTransaction,
+    /// Work that is rolled back, and a statement that fails, follow the statements.
+    WithRollback,
+    Queue,
+    Session,
+}
+
+const BATCHINGS: [Batching; 7] = [
+    Batching::Requests,
+    Batching::OneRequest,
+    Batching::OneText,
+    Batching::TextWithTransaction,
+    Batching::WithRollback,
+    Batching::Queue,
+    Batching::Session,
+];
+
+fn plain(template: &str) -> String {
+    template.replace('~', " ")
+}
+
+fn decorated(template: &str, random: &mut Random) -> String {
+    let mut sql = String::new();
+    for word in template.split('~') {
+        sql.extend([SPACES[random.place(SPACES.len())], word]);
+    }
+    if let Some(length) = LENGTHS.get(random.place(2 * LENGTHS.len())) {
+        sql += &format!("/*{}*/", ";".repeat(length - sql.len() - "/**/".len()));
+    }
+    sql
+}
+
+fn send(server: &Server, statements: &[String], batching: Batching) {
+    let post = |target: &str, texts: Value| assert_eq!(server.post(target, &texts).status(), 200);
+    let text = statements.join(";");
+    match batching {
+        Batching::Requests => statements.iter().for_each(|sql| post("/db/execute", json!([sql]))),
+        Batching::OneRequest => post("/db/request?transaction", json!(statements)),
+        Batching::OneText => post("/db/execute", json!([text])),
+        Batching::TextWithTransaction => post("/db/execute", json!([format!("BEGIN;{text};END")])),
+        Batching::WithRollback => {
+            let undone = "SAVEPOINT a; UPDATE users SET active = 0, credit = 7; ROLLBACK TO a";
+            let failed = "UPDATE users SET active = 9; DELETE FROM users";
+            post("/db/execute", json!([format!("{text};{undone};RELEASE a"), failed]));
+        }
+        Batching::Queue => {
+            for sql in statements {
+                post("/db/execute?queue", json!([sql]));
+            }
+            post("/db/execute?queue&wait", json!([]));
+        }
+        Batching::Session => {
+            quorlite(server, &["script", "-"]).input(format!("BEGIN;{text};END;")).run().expect();
+        }
+    }
+}
+
+/// Returns whether the revert has succeeded, and the rows after it.
+fn revert(server: &Server, mistake: &str, later: &[String], batching: Batching) -> (bool, Value) {
+    server.execute(&[SETUP]);
+    let entry =
+        server.post("/db/execute?raft_index", &json!([mistake])).json()["raft_index"].take();
+    send(server, later, batching);
+    let reply = server.post_bytes(&format!("/db/archive/revert?index={entry}"), b"");
+    assert!([200, 409].contains(&reply.status()), "{}", reply.text());
+    (reply.status() == 200, server.value(ROWS))
+}
+
+fn rows_of_plain_sqlite(statements: &[String]) -> Value {
+    let connection = rusqlite::Connection::open_in_memory().unwrap();
+    connection.execute_batch(SETUP).unwrap();
+    for sql in statements {
+        connection.prepare(sql).unwrap().raw_query().next().unwrap();
+    }
+    json!(connection.query_row(ROWS, [], |row| row.get::<_, Option<String>>(0)).unwrap())
+}
+
+#[test]
+fn the_form_of_the_statements_does_not_change_a_revert() {
+    let (server, seeds) = (Server::fresh(), environment_number("REVERT_SEEDS", 20));
+    let mut reverted = 0;
+    for seed in 0..seeds {
+        let mut random = Random(seed);
+        let mut draw = |from: &[&str]| {
+            from[random.place(from.len())].replace('#', &(1 + random.below(3)).to_string())
+        };
+        let (mistake, later) = (draw(&MISTAKES), [(); 3].map(|()| draw(&LATER)));
+        let plain_later = later.each_ref().map(|template| plain(template));
+        let expected = revert(&server, &plain(&mistake), &plain_later, Batching::Requests);
+        if expected.0 {
+            assert_eq!(expected.1, rows_of_plain_sqlite(&plain_later), "{mistake}: {later:?}");
+            reverted += 1;
+        }
+        for batching in BATCHINGS {
+            let forms = later.each_ref().map(|template| decorated(template, &mut random));
+            let found = revert(&server, &decorated(&mistake, &mut random), &forms, batching);
+            assert_eq!(found, expected, "seed {seed}, {batching:?}: {mistake}: {later:?}");
+        }
+    }
+    assert!(2 * reverted >= seeds, "only {reverted} of {seeds} were reverted");
+}
