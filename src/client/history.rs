@@ -213,8 +213,9 @@ impl HistoryCommand {
             }
             true
         })?;
-        goes_on?;
-        self.take_entry(&entry, &mut printed, session)?;
+        if goes_on? {
+            self.take_entry(&entry, &mut printed, session)?;
+        }
         session.output.flush()?;
         if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
     }

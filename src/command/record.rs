@@ -59,14 +59,14 @@ pub(crate) enum StatementOutcome {
     /// It only read, set an option or controlled the transaction.
     Read,
     RolledBack,
-    /// It failed before it had written anything, or it never ran.
+    /// It failed and SQLite undid it, or it never ran.
     Failed,
-    /// It failed after its triggers had written. SQLite undoes their work, except after
-    /// `RAISE(FAIL)`, and does not report which of the two it did.
+    /// It failed, and a FAIL clause such as `RAISE(FAIL)` may have kept the work of its triggers.
+    /// SQLite does not report that. In an entry that has changed pages, it is read as `Unknown`.
     Aborted,
     /// It failed and kept the rows that it had written, as `UPDATE OR FAIL` does.
     PartlyFailed,
-    /// An older release did not record it, and the SQL text leaves it open.
+    /// It may have changed data. Neither the record nor the SQL text says more.
     #[serde(other)]
     Unknown,
 }

@@ -72,6 +72,9 @@ impl WriteCandidates {
         if self.is_named() {
             if self.own.is_none() && (self.may_be_own(found) || found.is_load) {
                 self.own = Some(found.clone());
+            } else if self.own.is_none() && found.has_callers_name && !is_reverted {
+                // The user learns of it, because `sudo` and `ssh` drop the variable.
+                self.other_sessions.note(found);
             }
             return;
         }
@@ -130,9 +133,9 @@ impl WriteCandidates {
             return Some((all, Some(NONE_IS_OWN)));
         }
         all.extend(self.begun_last.iter().filter(|it| self.outranks(it, chosen)).chain(later));
-        for (other, is_routine) in self.other_sessions.after(chosen) {
+        for other in self.unusual_writes_after(chosen) {
             let is_new = all.iter().all(|listed| !listed.has_same_command(other));
-            if !is_routine && is_new && all.len() < LISTED_MAX {
+            if is_new && all.len() < LISTED_MAX {
                 all.push(other);
             }
         }
@@ -162,7 +165,16 @@ impl WriteCandidates {
         self.caller.as_ref().is_some_and(|caller| mark.is_foreground_for(caller))
     }
 
-    fn is_named(&self) -> bool {
+    /// The later writes of other sessions that the caller may have sent.
+    pub(super) fn unusual_writes_after(&self, own: &FoundWrite) -> Vec<&FoundWrite> {
+        let later = self.other_sessions.after(own).into_iter();
+        later
+            .filter(|(_, is_routine)| !is_routine && !self.is_named())
+            .map(|(found, _)| found)
+            .collect()
+    }
+
+    pub(super) fn is_named(&self) -> bool {
         self.caller.as_ref().is_some_and(SenderMark::is_named)
     }
 

@@ -5,8 +5,6 @@
 //! `REINDEX`, and commands that failed or changed nothing, and reports the caller's own among them.
 //! It ends at the caller's last revert, and at a restore of the whole database.
 
-use std::fmt::Write as _;
-
 use super::candidates::{FoundWrite, WriteCandidates, list};
 use super::parts::{CommandParts, CommandRequest, PARTS_MAX};
 use super::refusal::{RevertFailure, RevertRefusal};
@@ -88,7 +86,7 @@ impl LastWrite {
         let Some(own) = &self.candidates.own else { return true };
         self.unrelated < UNRELATED_MAX
             || self.may_have_older_writes(own)
-            || self.candidates.other_sessions.after(own).iter().any(|(_, is_routine)| !is_routine)
+            || !self.candidates.unusual_writes_after(own).is_empty()
     }
 
     fn may_have_older_writes(&self, own: &FoundWrite) -> bool {
@@ -237,13 +235,17 @@ impl LastWrite {
         }
         report.earlier_parts = parts[1..].to_vec();
         let whose = if self.candidates.own.is_some() { "your" } else { "one sender's" };
-        let time = local_time(chosen.time);
-        report.choice = format!("{whose} last write that changed data is {target} of {time}");
-        if parts.len() > 1 {
-            let (count, first) = (parts.len(), parts[parts.len() - 1].first);
-            write!(report.choice, "\nits command wrote {count} parts from entry {first} on, with other writes between them")
-                .expect("a String takes everything");
-        }
+        let (time, first) = (local_time(chosen.time), parts[parts.len() - 1].first);
+        report.choice = match parts.len() {
+            1 if !target.is_range() => {
+                format!("{whose} last write that changed data is {target} of {time}")
+            }
+            1 => format!("{whose} last command that changed data wrote {target}, until {time}"),
+            count => format!(
+                "{whose} last command that changed data wrote from entry {first} until {time}; \
+                 other writes split it into {count} parts"
+            ),
+        };
         let skipped = self.describe_skipped(chosen);
         report.has_skipped = !skipped.is_empty();
         report.choice += &skipped;
@@ -261,15 +263,22 @@ impl LastWrite {
             .collect();
         // A transaction that a session rolls back leaves no entry.
         let mut attempts = self.attempts.iter().take_while(|mark| is_other(mark.command()));
-        let is_own = |mark: &SenderMark| self.candidates.is_in_foreground(mark);
+        let is_own = |mark: &SenderMark| {
+            // The inputs of one interactive shell may belong to one transaction.
+            let is_later =
+                chosen.mark.as_ref().is_some_and(|own| own.is_named() || mark.began_after(own));
+            is_later && self.candidates.is_in_foreground(mark)
+        };
         if lines.is_empty() && chosen.command().is_some() && attempts.any(is_own) {
             lines.push("\na later command of this terminal or script changed no data".to_owned());
         }
         let others = self.candidates.other_sessions.after(chosen);
-        if let Some((found, _)) = others.iter().find(|(_, is_routine)| *is_routine) {
+        let is_ignored = |is_routine: bool| is_routine || self.candidates.is_named();
+        let ignored = others.iter().filter(|(_, is_routine)| is_ignored(*is_routine));
+        if let Some((found, _)) = ignored.min_by_key(|(_, is_routine)| *is_routine) {
             let FoundWrite { target, line, .. } = found;
             lines.push(format!(
-                "\nthis later one is from another terminal or job: {target}: {line}"
+                "\nthis later write is from another caller, and stays: {target}: {line}"
             ));
         }
         lines.concat()
@@ -300,12 +309,16 @@ fn effect_of(request: &[LoggedStatement], is_shared: bool) -> RequestEffect {
     let may_have_fired_trigger = |text: &LoggedStatement| {
         text.has_outcome(|outcome| match outcome {
             StatementOutcome::Unmatched => !text.is_recorded(),
-            outcome => outcome == StatementOutcome::Aborted,
+            outcome => matches!(outcome, StatementOutcome::Aborted | StatementOutcome::Unknown),
         })
+    };
+    let has_changed = |text: &LoggedStatement| {
+        let is_certain = |outcome| outcome != StatementOutcome::Unknown || text.outcomes.is_empty();
+        text.has_outcome(|outcome| outcome.may_have_changed() && is_certain(outcome))
     };
     if request[0].is_unchanged {
         RequestEffect::None
-    } else if request.iter().any(LoggedStatement::may_have_changed) {
+    } else if request.iter().any(has_changed) {
         RequestEffect::Changed
     } else if !request.iter().any(may_have_fired_trigger) {
         RequestEffect::None

@@ -56,7 +56,8 @@ pub(crate) enum RevertRefusal {
     Mixed { lines: String, first: u64 },
     #[error(
         "other writes split your last command into more than {PARTS_MAX} parts, from entry {first} \
-         on. {} sets a whole table back",
+         on. {} sets a whole table back, but that also discards all other writes to that table \
+         since then",
         restore_table(*.first)
     )]
     TooManyParts { first: u64 },

@@ -2,12 +2,16 @@
 
 use std::path::PathBuf;
 
+use super::requests::command_of;
 use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{RevertError, RevertPlan, RevertTarget};
+use crate::command::sender::CommandId;
 use crate::db::history::LoggedStatement;
 
 pub(super) struct RevertRehearsal {
     pub(super) target: RevertTarget,
+    /// The command that is reverted as a whole, if any.
+    pub(super) command: Option<CommandId>,
     /// The statements of the same entry that came after the request, the newest first.
     pub(super) following: Vec<LoggedStatement>,
     /// The file in which later statements run again.
@@ -77,18 +81,24 @@ impl RevertRehearsal {
         host: &mut H,
         before_script: Option<u64>,
     ) -> HostResult<bool, H> {
-        let Self { following, scratch, target, known, .. } = self;
+        let Self { command, following, scratch, target, known, .. } = self;
+        // Such a request has no changes to revert, and its intent goes with its command.
+        let is_reverted_too = |change: &LoggedStatement| {
+            command.is_some()
+                && (change.is_unchanged || !change.may_have_changed())
+                && command_of(std::slice::from_ref(change)) == *command
+        };
         *known = source.newest().map(|newest| before_script.unwrap_or(newest));
         plan.use_past(source.local_past().cloned(), known.unwrap_or(0), source.undone());
         let (comment, mut counts) = (plan.comment(), before_script.is_none());
         let holds = plan.read_later(scratch, |note| -> HostResult<(), H> {
             source.visit((target.last, u64::MAX), host, &mut |change| {
-                if counts {
+                if counts && !is_reverted_too(&change) {
                     note(&change);
                 }
                 counts |= change.own_comment() == Some(&comment);
             })?;
-            following.iter().for_each(note);
+            following.iter().filter(|change| !is_reverted_too(change)).for_each(note);
             Ok(())
         });
         source.check_reads()?;

@@ -77,7 +77,12 @@ impl RevertedRequests {
 
     /// Whether the requests may be of different people.
     pub(crate) fn is_shared(&self) -> bool {
-        self.requests.len() > 1 && !matches!(self.commands[..], [Some(_)])
+        self.requests.len() > 1 && self.only_command().is_none()
+    }
+
+    /// The command that has sent all the requests, if there is one.
+    pub(super) fn only_command(&self) -> Option<CommandId> {
+        if let [only] = self.commands[..] { only } else { None }
     }
 
     pub(super) fn to_json(&self) -> Value {

@@ -69,22 +69,20 @@ impl PlannedRevert {
             following = entry.requests.drain(number..).flatten().rev().collect();
             entry.requests.drain(..place);
         }
+        let whole_command = options.whole_command;
         let mut plan = RevertPlan::of_entry((target.last, request), states, options)?;
         plan.begin_at(target.first);
         let mut doubts = RevertDoubts::new([scratch()?, scratch()?, scratch()?]);
-        let rehearsal = RevertRehearsal {
-            target,
-            following,
-            scratch: scratch()?,
-            script: scratch()?,
-            known: None,
-        };
+        let (scratch, script) = (scratch()?, scratch()?);
         let requests = if target.is_range() {
             requests_of_range(target, plan.may_hide_changes(), &mut doubts, source, host)?
         } else {
             entry.requests.iter().flatten().rev().for_each(|change| doubts.note_own(change));
             RevertedRequests::of_entry(entry.requests, plan.may_hide_changes())
         };
+        let command = requests.only_command().filter(|_| whole_command);
+        let rehearsal =
+            RevertRehearsal { target, command, following, scratch, script, known: None };
         Ok(Self {
             plan,
             requests,

@@ -157,3 +157,31 @@ fn the_form_of_the_statements_does_not_change_a_revert() {
     }
     assert!(2 * reverted >= seeds, "only {reverted} of {seeds} were reverted");
 }
+
+#[test]
+fn work_that_a_failed_statement_has_kept_counts_as_a_write() {
+    let server = Server::fresh();
+    server.execute(&[
+        SETUP,
+        "CREATE TABLE tags(name UNIQUE); INSERT INTO tags VALUES('b'); CREATE TABLE jobs(id)",
+        "CREATE VIEW tagging AS SELECT 1 AS name",
+        "CREATE TRIGGER tag INSTEAD OF INSERT ON tagging BEGIN
+            INSERT OR FAIL INTO tags VALUES(new.name), ('b');
+        END",
+        "CREATE TRIGGER job BEFORE INSERT ON jobs WHEN new.id > 0 BEGIN
+            DELETE FROM users WHERE id = new.id; SELECT RAISE(FAIL, 'no');
+        END",
+    ]);
+    let write = |sql: &str| server.post("/db/execute?raft_index", &json!([sql])).json();
+    let revert = |entries: String| quorlite(&server, &["revert", &entries]).run();
+    let first = write("UPDATE users SET credit = credit + 1")["raft_index"].take();
+    assert!(write("INSERT INTO tagging VALUES('a')")["results"][0]["error"].is_string());
+    let last = write("UPDATE users SET credit = credit + 2")["raft_index"].take();
+    let refused = revert(format!("{first}..{last}"));
+    assert!(refused.status == Some(1) && refused.stderr.contains("tagging"), "{refused:?}");
+    assert_eq!(server.value("SELECT count(*) FROM tags"), 2);
+
+    let mistake = write("DELETE FROM users")["raft_index"].take();
+    write("INSERT INTO jobs VALUES(0); INSERT INTO jobs VALUES(2)");
+    assert_eq!(revert(mistake.to_string()).status, Some(1), "user 2 must not come back");
+}

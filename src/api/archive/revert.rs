@@ -262,6 +262,7 @@ fn options(params: &Params) -> RevertOptions {
         new_ids: params.has(QueryFlag::NewIds),
         drop_edits: params.has(QueryFlag::DropEdits),
         conflicts: params.has(QueryFlag::Conflicts),
+        whole_command: params.has(QueryFlag::WholeCommand),
         ..RevertOptions::default()
     }
 }

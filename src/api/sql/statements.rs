@@ -190,10 +190,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         client: Some((mode.started, call.gone())),
         key,
         report: Some(Arc::clone(&report)),
-        // A follower of release 0.5.0 does not say that it forwards a batch of its queue.
-        is_queued: call.params.origin == RequestOrigin::Node
-            && memchr::memmem::find(&payload, REQUEST_SEPARATOR).is_some()
-            || call.is_forwarded_batch(),
+        is_queued: is_queued(call, &payload),
         ..WriteOptions::default()
     };
     let write = || {
@@ -227,6 +224,12 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
             (Err(error), _) => call.fail_results(error.into(), mode.form),
         },
     )
+}
+
+/// Whether the request is a batch from a follower's queue. One of release 0.5.0 does not say so.
+fn is_queued(call: &RouteCall<'_, '_>, payload: &[u8]) -> bool {
+    let has_separator = || memchr::memmem::find(payload, REQUEST_SEPARATOR).is_some();
+    call.is_forwarded_batch() || call.params.origin == RequestOrigin::Node && has_separator()
 }
 
 fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {

@@ -22,6 +22,8 @@ and load.
   quorlite revert 48213
   quorlite revert 48213..48950
 
+In a script, set QUORLITE_CALLER to a name, so that last means the last command with that name.
+
 More: quorlite help revert";
 
 #[derive(Clone, Copy, Debug)]
@@ -174,6 +176,7 @@ impl RevertCommand {
             new_ids: self.new_ids,
             conflicts: self.conflicts.is_some(),
             drop_edits: self.drop_edits,
+            whole_command: matches!(self.entry, NamedWrite::Last),
             ..self.vouching.choices()
         }
     }

@@ -24,6 +24,9 @@ const KEPT: &str = "these later statements set values of the entry again, and th
 const DOUBTFUL: &str = "after the revert, repeat those of these statements that were meant for its \
     rows, and only on those rows: they have already run on the others";
 
+const NAME_CALLER: &str =
+    "A script can avoid this by setting QUORLITE_CALLER; see: quorlite help revert";
+
 /// What follows the preview.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum AfterPreview {
@@ -91,7 +94,9 @@ impl RevertDialogue {
         if let (Some(doubt), Some(target)) = (self.report.doubt.take(), self.report.target) {
             // Only the list of an older leader has no commands.
             if self.next == AfterPreview::Apply && !self.report.candidates.is_empty() {
-                return Err(Failure::refused(format!("nothing was changed, because {doubt}")));
+                return Err(Failure::refused(format!(
+                    "nothing was changed, because {doubt}\n{NAME_CALLER}"
+                )));
             }
             if self.next == AfterPreview::Apply {
                 return Err(Failure::refused(format!(

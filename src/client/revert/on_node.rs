@@ -112,6 +112,7 @@ impl RevertDialogue {
             ("no_archive", ArchiveOptions::is_in_environment()),
             ("force", self.takes_all),
             ("conflicts", options.conflicts),
+            ("whole_command", options.whole_command),
         ];
         let mut all = vec![match target {
             Some(target) => format!("entries={}", target.numbers()),

@@ -168,6 +168,11 @@ fn apply_record(
             if class.is_control() { StatementOutcome::Read } else { StatementOutcome::Changed };
         let ordinary = || vec![StatementRecord { outcome, rows: None }];
         text.outcomes = record.texts.remove(&position).unwrap_or_else(ordinary);
+        for statement in &mut text.outcomes {
+            if statement.outcome == StatementOutcome::Aborted && !text.is_unchanged {
+                statement.outcome = StatementOutcome::Unknown;
+            }
+        }
         let outcomes = || text.outcomes.iter().map(|statement| statement.outcome);
         text.is_rolled_back = outcomes().any(|outcome| outcome == StatementOutcome::RolledBack)
             && outcomes().all(|outcome| outcome.is_undone() || outcome == StatementOutcome::Read);

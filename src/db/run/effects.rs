@@ -9,6 +9,7 @@
 use crate::command::record::{RequestRecord, StatementOutcome, StatementRecord};
 use crate::command::{Asked, Statement};
 use crate::db::sql::class::{self, StatementClass};
+use crate::db::sql::lexer;
 
 /// The pragmas that set a value in the database file.
 const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -21,7 +22,7 @@ pub(crate) struct RequestEffects {
     texts: Vec<TextEnd>,
     /// The parameters that the statements of the running text have taken.
     taken: usize,
-    /// Whether the running text has a statement that failed after it had written.
+    /// Whether the running text has a failed statement that may have kept rows.
     has_noted_failure: bool,
     /// The statements before this position are committed.
     committed: usize,
@@ -100,9 +101,9 @@ pub(in crate::db) fn outcome_of_write(sql: &str, class: StatementClass) -> State
     }
 }
 
-/// Whether a statement may ask SQLite to keep its changes if it fails.
+/// Whether a statement or a definition may ask SQLite to keep the changes of a statement that fails.
 pub(in crate::db) fn has_fail_clause(sql: &str) -> bool {
-    class::statement(sql).any(|token| token.is_word("FAIL"))
+    lexer::non_blank(sql).any(|token| token.is_word("FAIL"))
 }
 
 /// Whether the record can omit a text with these statements.
@@ -143,13 +144,9 @@ impl RequestEffects {
         self.taken += taken;
     }
 
-    /// Notes a statement that has failed after it, or its triggers, had written rows.
-    pub(super) fn note_failure(&mut self, has_kept_rows: bool) {
-        self.push_failure(if has_kept_rows {
-            StatementOutcome::PartlyFailed
-        } else {
-            StatementOutcome::Aborted
-        });
+    /// Notes a statement that has failed, and has or may have kept rows.
+    pub(super) fn note_failure(&mut self, outcome: StatementOutcome) {
+        self.push_failure(outcome);
         self.has_noted_failure = true;
     }
 
@@ -256,7 +253,10 @@ impl RequestEffects {
                 };
                 record.texts.insert(position, effects.iter().map(statement).collect());
             }
-            if effects.iter().any(|effect| effect.record.outcome.is_write()) {
+            let may_have_written = |outcome: StatementOutcome| {
+                outcome.is_write() || outcome == StatementOutcome::Aborted
+            };
+            if effects.iter().any(|effect| may_have_written(effect.record.outcome)) {
                 writes_end = position + 1;
             }
         }

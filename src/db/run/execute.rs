@@ -20,6 +20,7 @@ use super::statement_cache::CachingConnection;
 use super::uncommitted::UncommittedWrites;
 use super::{alter_column, compile, schema};
 use crate::command::Statement;
+use crate::command::record::StatementOutcome;
 use crate::db::capture::ChangeRecorder;
 use crate::db::running;
 use crate::db::sql::class::StatementClass;
@@ -335,8 +336,8 @@ impl Executor<'_> {
                 && (has_counted || !class.changes_rows());
             let (rows, taken) = (self.connection.changes(), compiled.parameter_count());
             self.record_effect(FinishedStatement { sql, class, has_written, rows, taken });
-        } else if has_counted && class.changes_rows() {
-            self.record_failure(sql, runs_alone);
+        } else if class.changes_rows() && matches!(result, Err(ExecError::Failed(_))) {
+            self.record_failure(sql, has_counted, runs_alone);
         }
         result
     }
@@ -411,13 +412,25 @@ impl Executor<'_> {
         }
     }
 
-    /// Notes a statement that wrote rows and then failed. It `ran_alone` outside a transaction.
-    fn record_failure(&self, sql: &str, ran_alone: bool) {
-        let Some(mut effects) = self.effects.map(RefCell::borrow_mut) else { return };
-        // SQLite resets the count when it undoes a statement. The count excludes triggers.
-        effects.note_failure(self.connection.changes() > 0 || has_fail_clause(sql));
+    /// Notes a write that has failed, if SQLite may have kept a part of its work. It `ran_alone`
+    /// outside a transaction.
+    fn record_failure(&self, sql: &str, has_counted: bool, ran_alone: bool) {
+        let Some(effects) = self.effects else { return };
+        // SQLite resets the count when it undoes a statement. The count excludes the rows of
+        // triggers, and only a FAIL clause can keep those.
+        let has_temporary = self.authorizer.session_state.get();
+        let ask = || schema::has_fail_clause(self.connection, has_temporary);
+        let schema_can_fail = || self.authorizer.as_trusted(ask) != Ok(false);
+        let outcome = if has_counted && self.connection.changes() > 0 {
+            StatementOutcome::PartlyFailed
+        } else if has_fail_clause(sql) || schema_can_fail() {
+            StatementOutcome::Aborted
+        } else {
+            return;
+        };
+        effects.borrow_mut().note_failure(outcome);
         if ran_alone {
-            effects.note_commit();
+            effects.borrow_mut().note_commit();
         }
     }
 

@@ -68,6 +68,9 @@ pub(crate) struct RevertOptions {
     pub(crate) drop_edits: bool,
     /// The rows in doubt stay, and go into a file.
     pub(crate) conflicts: bool,
+    /// The target belongs to a command that is reverted as a whole. Later requests of that command
+    /// which changed nothing are then no later writes that must stay in effect.
+    pub(crate) whole_command: bool,
     /// Not the user's choice: some rows do stay.
     pub(crate) leaves_rows: bool,
     /// Not the user's choice: no trigger may spare the rebuild of a full-text index. With one, a row

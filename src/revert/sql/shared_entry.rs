@@ -149,9 +149,11 @@ impl SharedEntry {
     }
 }
 
-/// The SQL and the parameters that repeat what a text has committed, with the rows that it must
-/// count. Returns `None` if it has committed nothing.
-fn to_replay(change: &LoggedStatement) -> Result<Option<(Vec<Value>, Option<u64>)>, RevertError> {
+/// The SQL and the parameters of a text, and the rows that it must count.
+type ReplayedText = (Vec<Value>, Option<u64>);
+
+/// Repeats what a text has committed. Returns `None` if that is nothing.
+fn to_replay(change: &LoggedStatement) -> Result<Option<ReplayedText>, RevertError> {
     let LoggedStatement { sql, parameters, .. } = change;
     let is_whole = !change.is_partial() && !parameters.contains(&json!([LEFT_OUT]));
     if change.is_rolled_back || change.has_failed && !change.is_recorded() {

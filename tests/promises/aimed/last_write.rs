@@ -206,7 +206,9 @@ fn client_revert_of_a_command_with_several_writes() {
 /// A command that pipes each statement into one client, and has a logger write after each.
 fn interleaved(statements: &[&str]) -> String {
     let step = |sql: &&str| {
-        let has_run = format!("quorlite history -n 1 2>/dev/null | grep -F '{sql};' >&2");
+        // The history omits the values of a statement that has matched no row.
+        let start = sql.trim_end_matches(|letter: char| letter.is_ascii_digit());
+        let has_run = format!("quorlite history -n 1 2>/dev/null | grep -F '{start}' >&2");
         let wait = format!("for _ in $(seq 600); do {has_run} && break; sleep 0.1; done");
         format!("echo '{sql};'; {wait}; setsid -w {READING} >&2;")
     };
@@ -222,6 +224,11 @@ fn client_revert_of_a_command_that_a_logger_has_split() {
     assert!(ran.status == Some(0) && ran.stderr.contains("2 parts"), "{ran:?}");
     assert_rows(&server, 2, 2);
 
+    // The second statement matches no row, and must not count as a later write.
+    let repeated = interleaved(&["DELETE FROM customer", "DELETE FROM customer WHERE id = 2"]);
+    session(&server, &format!("{repeated}; {REVERT}")).expect();
+    assert_rows(&server, 2, 4);
+
     // The first part cannot be reverted while the second is in effect.
     let dependent = ["INSERT INTO customer VALUES(3)", "DROP TABLE customer"];
     let refused = session(&server, &format!("{}; {REVERT}", interleaved(&dependent)));
@@ -229,7 +236,7 @@ fn client_revert_of_a_command_that_a_logger_has_split() {
     assert!(refused.status == Some(1) && why.contains("nothing was changed"), "{refused:?}");
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 1);
     session(&server, steps).expect();
-    assert_rows(&server, 2, 4);
+    assert_rows(&server, 2, 6);
 }
 
 #[test]
@@ -274,7 +281,8 @@ fn client_revert_by_a_caller_with_a_name() {
     named("logger", "quorlite execute 'UPDATE reading SET v = 2'").expect();
     server.execute(&["INSERT INTO reading(v) VALUES(3)"]);
     named("other", REVERT).fails(1, "no recent write of yours");
-    named("deploy", REVERT).expect();
+    let ran = named("deploy", REVERT);
+    assert!(ran.status == Some(0) && ran.stderr.contains("SET v = 2"), "{ran:?}");
     named("deploy", REVERT).fails(1, "already");
     assert_rows(&server, 2, 2);
     assert_eq!(server.value("SELECT sum(v) FROM reading"), 5);
