@@ -448,3 +448,22 @@ fn a_restore_of_whole_tables_subtracts_a_line_whose_key_is_in_use() {
     assert_eq!(server.value("SELECT group_concat(total) FROM invoice"), "30,600,1000,7");
     assert_eq!(server.value("SELECT group_concat(cents) FROM line"), "10,20,7,200,400,1000");
 }
+
+#[test]
+fn a_revert_leaves_out_a_total_from_which_no_trigger_can_subtract_a_line() {
+    let server = Server::fresh();
+    let start = "PRAGMA foreign_keys=ON;
+        CREATE TABLE invoice(id INTEGER PRIMARY KEY, total DEFAULT 0);
+        CREATE TABLE line(id INTEGER PRIMARY KEY, invoice REFERENCES invoice ON DELETE CASCADE, n);
+        CREATE TRIGGER more AFTER INSERT ON line BEGIN
+            UPDATE invoice SET total = total + new.n WHERE id = new.invoice;
+        END;
+        INSERT INTO invoice(id) VALUES(1), (2), (3);
+        INSERT INTO line VALUES(1, 1, 1), (3, 2, 10), (4, 2, 20), (5, 3, 7)";
+    let mistake = "DELETE FROM invoice WHERE id > 1";
+    let entry = play(&server, start, mistake, "INSERT INTO line VALUES(3, 1, 5)");
+    run(&server, &["revert", &entry, "--conflicts", "left.db"]).expect();
+    let totals = "SELECT group_concat(concat_ws('|', id, total,
+        (SELECT sum(n) FROM line WHERE invoice = invoice.id)), ' ') FROM invoice";
+    assert_eq!(server.value(totals), "1|6|6 3|7|7");
+}

@@ -185,3 +185,35 @@ fn work_that_a_failed_statement_has_kept_counts_as_a_write() {
     write("INSERT INTO jobs VALUES(0); INSERT INTO jobs VALUES(2)");
     assert_eq!(revert(mistake.to_string()).status, Some(1), "user 2 must not come back");
 }
+
+#[test]
+fn a_write_that_a_validating_trigger_has_rejected_does_not_block_a_revert() {
+    let server = Server::fresh();
+    server.execute(&[
+        SETUP,
+        "CREATE TABLE log(line)",
+        "CREATE TRIGGER covered BEFORE UPDATE ON users WHEN new.credit < 0 BEGIN
+            SELECT RAISE(FAIL, 'no');
+        END",
+    ]);
+    let mistake = json!(["DELETE FROM users WHERE id = 2"]);
+    let entry = server.post("/db/execute?raft_index", &mistake).json()["raft_index"].to_string();
+    for rejected in ["UPDATE users SET credit = credit - 500", "UPDATE users SET active = 9"] {
+        server.post("/db/execute", &json!(["INSERT INTO log VALUES(1)", rejected]));
+    }
+    quorlite(&server, &["revert", &entry]).run().expect();
+    assert_eq!(server.value(ROWS), rows_of_plain_sqlite(&[]));
+}
+
+#[test]
+fn a_value_that_reads_the_clock_and_a_reverted_column_is_no_timestamp() {
+    let server = Server::fresh();
+    for (input, status) in [("credit", 1), ("id", 0)] {
+        server.execute(&[SETUP]);
+        let mistake = json!(["UPDATE users SET credit = 9999, roles = 'x'"]);
+        let entry =
+            server.post("/db/execute?raft_index", &mistake).json()["raft_index"].to_string();
+        server.execute(&[&format!("UPDATE users SET roles = iif({input} < date() + 0, 'a', 'b')")]);
+        assert_eq!(quorlite(&server, &["revert", &entry]).run().status, Some(status), "{input}");
+    }
+}

@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use super::{ExecutedStatement, LoggedStatement, SCRIPT, TRUNCATED};
 use crate::command::record::{StatementOutcome, WriteOrigin};
-use crate::db::run::effects::{has_fail_clause, outcome_of_write};
+use crate::db::run::effects::outcome_of_write;
+use crate::db::run::fail_clause;
 use crate::db::sql::class::{self, StatementClass};
 use crate::db::sql::splitter::Splitter;
 
@@ -44,7 +45,7 @@ pub(super) fn statements<'t>(
     let outcome = |sql: &str| match outcome_of_write(sql, StatementClass::of(sql)) {
         _ if text.is_rolled_back => StatementOutcome::RolledBack,
         _ if is_undone => StatementOutcome::Failed,
-        StatementOutcome::Changed if is_single && text.has_failed && !has_fail_clause(sql) => {
+        StatementOutcome::Changed if is_single && text.has_failed && !fail_clause::is_in(sql) => {
             StatementOutcome::Aborted
         }
         StatementOutcome::Changed if is_uncertain => StatementOutcome::Unknown,

@@ -165,6 +165,11 @@ impl Authorizer {
         self.code.store(code, Ordering::Relaxed);
     }
 
+    /// The extended result code of the last error.
+    pub(super) fn code(&self) -> i32 {
+        self.code.load(Ordering::Relaxed)
+    }
+
     /// Whether the last error was a lack of time, disk space or memory.
     pub(super) fn has_met_limit(&self) -> bool {
         use rusqlite::ffi::{SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_NOMEM};

@@ -9,7 +9,6 @@
 use crate::command::record::{RequestRecord, StatementOutcome, StatementRecord};
 use crate::command::{Asked, Statement};
 use crate::db::sql::class::{self, StatementClass};
-use crate::db::sql::lexer;
 
 /// The pragmas that set a value in the database file.
 const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -99,11 +98,6 @@ pub(in crate::db) fn outcome_of_write(sql: &str, class: StatementClass) -> State
         _ if class.is_write() => StatementOutcome::Changed,
         _ => StatementOutcome::Read,
     }
-}
-
-/// Whether a statement or a definition may ask SQLite to keep the changes of a statement that fails.
-pub(in crate::db) fn has_fail_clause(sql: &str) -> bool {
-    lexer::non_blank(sql).any(|token| token.is_word("FAIL"))
 }
 
 /// Whether the record can omit a text with these statements.

@@ -12,7 +12,8 @@ use super::authorizer::{Authorizer, CompileEvent, ConnectionMode};
 use super::bind::{BindError, Bindings, check_names};
 use super::connection::without_foreign_keys;
 use super::denial::AuthorizerDenial;
-use super::effects::{FinishedStatement, RequestEffects, has_fail_clause};
+use super::effects::{FinishedStatement, RequestEffects};
+use super::fail_clause::FailedWrite;
 use super::fault::{self, Fault, FaultKind};
 use super::outcome::StatementResult;
 use super::rows::{RowBuffer, RowSink};
@@ -416,14 +417,14 @@ impl Executor<'_> {
     /// outside a transaction.
     fn record_failure(&self, sql: &str, has_counted: bool, ran_alone: bool) {
         let Some(effects) = self.effects else { return };
-        // SQLite resets the count when it undoes a statement. The count excludes the rows of
-        // triggers, and only a FAIL clause can keep those.
-        let has_temporary = self.authorizer.session_state.get();
-        let ask = || schema::has_fail_clause(self.connection, has_temporary);
-        let schema_can_fail = || self.authorizer.as_trusted(ask) != Ok(false);
+        let (code, has_temporary) = (self.authorizer.code(), self.authorizer.session_state.get());
+        let failed = FailedWrite { sql, code, has_counted, has_temporary };
+        // SQLite resets the count when it undoes a statement. The count excludes triggers.
         let outcome = if has_counted && self.connection.changes() > 0 {
             StatementOutcome::PartlyFailed
-        } else if has_fail_clause(sql) || schema_can_fail() {
+        } else if self.authorizer.as_trusted(|| failed.may_have_kept_work(self.connection))
+            != Ok(false)
+        {
             StatementOutcome::Aborted
         } else {
             return;

@@ -15,6 +15,7 @@ pub(super) mod denial;
 pub(crate) mod effects;
 pub(super) mod execute;
 pub(crate) mod extensions;
+pub(super) mod fail_clause;
 pub mod fault;
 pub(crate) mod heap;
 pub mod instruction_limit;

@@ -147,21 +147,3 @@ impl SchemaSize {
         Ok(())
     }
 }
-
-/// Whether a trigger may keep the work of a statement that fails, through a FAIL clause of its own
-/// or of a table that it writes to. A query of the temporary schema would create that database, so
-/// the caller says whether it `has_temporary` objects.
-pub(super) fn has_fail_clause(connection: &Connection, has_temporary: bool) -> Result<bool> {
-    let temporary = if has_temporary { "UNION ALL SELECT * FROM sqlite_temp_schema" } else { "" };
-    let mut query = connection.prepare(&format!(
-        "WITH objects AS (SELECT * FROM main.sqlite_schema {temporary})
-         SELECT sql FROM objects
-         WHERE sql LIKE '%fail%' AND EXISTS(SELECT 1 FROM objects WHERE type = 'trigger')"
-    ))?;
-    for definition in query.query_map([], |row| row.get::<_, String>(0))? {
-        if super::effects::has_fail_clause(&definition?) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}

@@ -255,6 +255,8 @@ impl RevertScript<'_> {
         all.extend(gone.iter().map(|derived| derived.formula));
         let is_copied = self.is_copied(table, column);
         let reads_old = later.contains(&Formula::Sum) || later.contains(&Formula::OldValue);
+        let is_only_time =
+            all == [Formula::Clock].into() && !entry.has_fed_clock_value(table, column);
         if is_whole && all == [Formula::Sum].into() && !is_copied {
             let (table, column) = (table.to_owned(), column.to_owned());
             entry.assumed.borrow_mut().push(Assumption::Sum { table, column, key });
@@ -264,7 +266,7 @@ impl RevertScript<'_> {
         } else if derived_columns.clone().any(DerivedColumn::is_update_timestamp) {
             MergeRule::Timestamp
         } else if kept.contains(&Formula::Clock) && !reads_old
-            || is_whole && (all == [Formula::Clock].into() || !kept.is_empty() && later.is_empty())
+            || is_whole && (is_only_time || !kept.is_empty() && later.is_empty())
         {
             MergeRule::Latest
         } else {

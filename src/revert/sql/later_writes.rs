@@ -55,6 +55,8 @@ struct TableWrites {
     named: BTreeSet<String>,
     /// How each quoted column was set.
     sets: BTreeMap<String, BTreeSet<Formula>>,
+    /// For each quoted column that was set from the clock, the quoted names that those values read.
+    clock_inputs: BTreeMap<String, BTreeSet<String>>,
     /// The table was dropped or renamed, or rows have replaced others.
     is_replaced: bool,
 }
@@ -148,7 +150,12 @@ impl TableWrites {
             self.named.extend(given);
         }
         for one in step.assignments() {
-            self.sets.entry(quote_name(&one.column)).or_default().insert(one.formula());
+            let (column, formula) = (quote_name(&one.column), one.formula());
+            if formula == Formula::Clock {
+                let names = one.value.iter().filter_map(name_of).map(|name| quote_name(&name));
+                self.clock_inputs.entry(column.clone()).or_default().extend(names);
+            }
+            self.sets.entry(column).or_default().insert(formula);
         }
     }
 }
@@ -274,6 +281,14 @@ impl LaterWrites {
             return (formulas, true);
         }
         (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
+    }
+
+    /// The quoted names that statements have read while they set a quoted column from the clock.
+    pub(super) fn clock_inputs(&self, table: &str, column: &str) -> impl Iterator<Item = &String> {
+        let writes = self.writes.get(&table.to_ascii_lowercase());
+        let inputs =
+            writes.and_then(|writes| writes.clock_inputs.get(&column.to_ascii_lowercase()));
+        inputs.into_iter().flatten()
     }
 
     /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.

@@ -87,6 +87,15 @@ impl RevertedEntry {
             .then(|| self.rows.borrowed_keys(seen, &table.name))?
     }
 
+    /// Whether a later value of a quoted column has read both the clock and a value of the entry, as
+    /// in `state = iif(due < date(), 'late', 'ok')`. Unlike a timestamp, it may be wrong.
+    pub(super) fn has_fed_clock_value(&self, table: &str, column: &str) -> bool {
+        let mut tables = self.table_changes.iter();
+        tables.find(|changes| changes.table.eq_ignore_ascii_case(table)).is_some_and(|changes| {
+            self.later.clock_inputs(table, column).any(|name| changes.changed.contains(name))
+        })
+    }
+
     /// Judges by the statements alone, not by triggers. `column` and those of `key` are quoted.
     pub(super) fn origins(&self, table: &str, column: &str, key: &[String]) -> Origins {
         let (formulas, is_whole) = self.later.formulas(table, column, key);

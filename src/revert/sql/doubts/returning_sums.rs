@@ -1,4 +1,4 @@
-//! Keeps a sum consistent with its source rows when a restore inserts the row that holds it.
+//! Keeps a sum consistent with its source rows when a restore or a revert inserts its row.
 //!
 //! A deleted invoice comes back with the total that it has in the file. If one of its lines is left
 //! out as conflicting, that total is too high. The trial in `triggers` cannot notice this, because
@@ -17,8 +17,13 @@ use super::triggers::{EffectKind, TriggerEffect};
 use crate::compare::schema::WriteVerb;
 
 impl RowLedger {
-    /// Prepares the patch of a restore in which the triggers of `effects` run.
-    pub(super) fn protect_returning_sums(&mut self, ties: &mut RowTies, effects: &[TriggerEffect]) {
+    /// Prepares a patch in which the triggers of `effects` run. A revert deletes such lines anyway.
+    pub(super) fn protect_returning_sums(
+        &mut self,
+        ties: &mut RowTies,
+        effects: &[TriggerEffect],
+        is_restore: bool,
+    ) {
         for effect in effects.iter().filter(|effect| matches!(effect.kind, EffectKind::Column(_))) {
             let removes_share = |other: &TriggerEffect| {
                 other.event == WriteVerb::Delete
@@ -30,7 +35,8 @@ impl RowLedger {
             }
             let is_source =
                 |table: &&mut LedgerTable| table.name.eq_ignore_ascii_case(&effect.source);
-            if effect.event == WriteVerb::Delete
+            if is_restore
+                && effect.event == WriteVerb::Delete
                 && let Some(source) = self.tables.iter_mut().find(is_source)
             {
                 // Without a known link, any column may select the row that holds the sum.

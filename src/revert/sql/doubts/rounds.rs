@@ -169,8 +169,8 @@ impl RevertDoubts {
                 ties.of_shared_value(&ledger, effect, preview);
             }
         }
-        if plan.entry.is_none() && are_repeatable {
-            ledger.protect_returning_sums(&mut ties, &effects);
+        if are_repeatable {
+            ledger.protect_returning_sums(&mut ties, &effects, plan.entry.is_none());
         }
         Ok((ledger, ties, effects))
     }

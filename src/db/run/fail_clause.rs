@@ -1,0 +1,124 @@
+//! Decides whether a failed statement may have kept the work of its triggers.
+//!
+//! SQLite undoes a statement that fails, except under the conflict resolution FAIL, which comes from
+//! `OR FAIL`, `ON CONFLICT FAIL` or `RAISE(FAIL)`. It then reports the rows that the statement itself
+//! has kept, but not those of its triggers. The compiled program shows whether the error that
+//! occurred can have had that resolution.
+
+use rusqlite::{Connection, Result, ffi};
+
+use crate::db::sql::lexer;
+
+/// `OE_Fail` in SQLite's source, as EXPLAIN shows it.
+const RESOLUTION_FAIL: i64 = 3;
+
+/// A statement that has failed.
+pub(super) struct FailedWrite<'s> {
+    pub(super) sql: &'s str,
+    /// SQLite's extended result code.
+    pub(super) code: i32,
+    /// Whether `total_changes()` has grown, because a step of a trigger has finished.
+    pub(super) has_counted: bool,
+    /// Whether the connection has temporary objects. A query of their schema would create it.
+    pub(super) has_temporary: bool,
+}
+
+/// Whether a statement or a definition has the word FAIL outside comments and quotes.
+pub(in crate::db) fn is_in(sql: &str) -> bool {
+    lexer::non_blank(sql).any(|token| token.is_word("FAIL"))
+}
+
+impl FailedWrite<'_> {
+    pub(super) fn may_have_kept_work(&self, connection: &Connection) -> Result<bool> {
+        // The first two checks spare most failures a second compilation.
+        Ok(self.code & 0xff == ffi::SQLITE_CONSTRAINT
+            && (is_in(self.sql) || self.schema_has_clause(connection)?)
+            && self.program_may_have_kept_work(connection)?)
+    }
+
+    fn schema_has_clause(&self, connection: &Connection) -> Result<bool> {
+        let temporary =
+            if self.has_temporary { "UNION ALL SELECT sql FROM sqlite_temp_schema" } else { "" };
+        let mut query = connection.prepare(&format!(
+            "SELECT sql FROM (SELECT sql FROM main.sqlite_schema {temporary}) WHERE sql LIKE '%fail%'"
+        ))?;
+        for definition in query.query_map([], |row| row.get::<_, String>(0))? {
+            if is_in(&definition?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// EXPLAIN lists the program of the statement, and then that of each trigger from address 0.
+    fn program_may_have_kept_work(&self, connection: &Connection) -> Result<bool> {
+        let mut explained = connection.prepare(&format!("EXPLAIN {}", self.sql))?;
+        let mut instructions = explained.raw_query();
+        let (mut programs, mut has_nested_trigger) = (0, false);
+        let (mut can_fail, mut can_fail_in_trigger) = (false, false);
+        while let Some(instruction) = instructions.next()? {
+            let number = |name| instruction.get::<_, i64>(name);
+            programs += usize::from(number("addr")? == 0);
+            let fails = match instruction.get_ref("opcode")?.as_str()? {
+                "Halt" | "HaltIfNull" => {
+                    (number("p1")?, number("p2")?) == (self.code.into(), RESOLUTION_FAIL)
+                }
+                "VUpdate" => number("p5")? == RESOLUTION_FAIL,
+                opcode => {
+                    has_nested_trigger |= opcode == "Program" && programs > 1;
+                    false
+                }
+            };
+            can_fail |= fails;
+            can_fail_in_trigger |= fails && programs > 1;
+        }
+        // SQLite does not count the rows of a step that fails midway. A step ends like that through
+        // a constraint, or through a RAISE in one of its own triggers.
+        let may_end_step = self.code != ffi::SQLITE_CONSTRAINT_TRIGGER || has_nested_trigger;
+        Ok(can_fail && self.has_counted || can_fail_in_trigger && may_end_step)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, n CHECK (n < 100));
+        CREATE TABLE log(n UNIQUE); CREATE TABLE jobs(n); CREATE VIEW v AS SELECT 1 AS n;
+        INSERT INTO t VALUES(1, 1); INSERT INTO log VALUES(0);
+        CREATE TRIGGER valid BEFORE UPDATE ON t WHEN new.n < 0 BEGIN SELECT RAISE(FAIL, 'no'); END;
+        CREATE TRIGGER audit AFTER UPDATE ON t BEGIN INSERT INTO log VALUES(new.n); END;
+        CREATE TRIGGER job BEFORE INSERT ON jobs BEGIN
+            INSERT INTO log VALUES(5); SELECT RAISE(FAIL, 'no');
+        END;
+        CREATE TRIGGER midway INSTEAD OF INSERT ON v BEGIN INSERT OR FAIL INTO log VALUES(7), (0); END;
+        CREATE TABLE late(n); INSERT INTO late VALUES(1);
+        CREATE TRIGGER raise AFTER UPDATE ON late BEGIN SELECT RAISE(FAIL, 'no'); END;
+        CREATE TRIGGER nested INSTEAD OF UPDATE ON v BEGIN UPDATE late SET n = 2; END";
+
+    #[test]
+    fn the_verdict_matches_what_sqlite_keeps() {
+        for sql in [
+            "UPDATE t SET n = -1",
+            "UPDATE t SET n = 500",
+            "UPDATE t SET n = 0",
+            "INSERT OR FAIL INTO t VALUES(1, 2)",
+            "/* first */ INSERT INTO jobs VALUES(1);",
+            "INSERT INTO v VALUES(1)",
+            "UPDATE v SET n = 2",
+        ] {
+            let connection = Connection::open_in_memory().unwrap();
+            connection.execute_batch(SCHEMA).unwrap();
+            let state = || -> String {
+                let sums = "SELECT concat_ws(' ', (SELECT sum(n) FROM log), sum(n)) FROM late";
+                connection.query_row(sums, [], |row| row.get(0)).unwrap()
+            };
+            let (before, total) = (state(), connection.total_changes());
+            let error = connection.execute(sql, []).unwrap_err();
+            let code = error.sqlite_error().unwrap().extended_code;
+            let has_counted = connection.total_changes() != total;
+            let failed = FailedWrite { sql, code, has_counted, has_temporary: false };
+            assert_eq!(failed.may_have_kept_work(&connection), Ok(state() != before), "{sql}");
+        }
+    }
+}
