@@ -23,7 +23,8 @@
 | `_address`    | addresses and their options                               |
 | `_errors`     | from the server's codes to exceptions                     |
 | `_patterns`   | translates the regular expressions of Python              |
-| `sqlalchemy`  | the dialect                                               |
+| `aiosqlite`   | the interface of `aiosqlite`; cancellation                |
+| `sqlalchemy`  | the dialect; `_sqlalchemy_async` has its async form       |
 | `django`      | the backend                                               |
 """
 

@@ -78,6 +78,12 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
         return quorlite
 
     @classmethod
+    def get_async_dialect_cls(cls, url: URL) -> type[QuorliteDialect]:
+        from ._sqlalchemy_async import AsyncDialect
+
+        return AsyncDialect
+
+    @classmethod
     def get_pool_class(cls, url: URL) -> type[pool.Pool]:
         return pool.QueuePool
 

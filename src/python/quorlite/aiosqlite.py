@@ -1,0 +1,237 @@
+"""The interface of `aiosqlite` for a Quorlite cluster. It needs that package.
+
+    from quorlite import aiosqlite
+
+    async with aiosqlite.connect("https://box1:4001,box2:4001") as db:
+        await db.execute("INSERT INTO t VALUES (1)")
+        await db.commit()
+
+`aiosqlite` queues all calls of a connection for one thread, and completes a call even if its task
+is cancelled. A cancelled INSERT would thus open a transaction that nobody ends, and that holds the
+write lock of the whole cluster. This module adds three rules:
+
+* A cancelled call is skipped, or interrupted if it has started. The exceptions are `commit()`,
+  `rollback()` and `close()`, which always complete.
+* The server's transaction is rolled back if one of its calls is cancelled, or if a task that has
+  used it ends by cancellation.
+* The connection then raises `TransactionLost` until `rollback()`. Otherwise a task that survives,
+  such as one that catches a timeout, would commit only the second half of its work. If the
+  transaction consisted of the cancelled call alone, there is no first half and no error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import suppress
+from functools import partial
+from typing import Any, Callable, cast
+
+import aiosqlite
+from aiosqlite import Cursor
+from aiosqlite import __version__ as __version__
+
+import quorlite
+
+from . import (
+    DatabaseError,
+    Error,
+    IntegrityError,
+    NotSupportedError,
+    OperationalError,
+    OutcomeUnknown,
+    ProgrammingError,
+    Row,
+    TransactionLost,
+    Warning,
+    _errors,
+    paramstyle,
+    register_adapter,
+    register_converter,
+    sqlite_version,
+    sqlite_version_info,
+)
+from ._connection import Location
+from ._control import Control
+from ._nodes import PAUSE_SECONDS
+
+__all__ = [
+    "Connection",
+    "Cursor",
+    "DatabaseError",
+    "Error",
+    "IntegrityError",
+    "NotSupportedError",
+    "OperationalError",
+    "OutcomeUnknown",
+    "ProgrammingError",
+    "Row",
+    "TransactionLost",
+    "Warning",
+    "connect",
+    "paramstyle",
+    "register_adapter",
+    "register_converter",
+    "sqlite_version",
+    "sqlite_version_info",
+]
+
+# This method came with the queue entries that have no future, which `_abandon_soon` relies on.
+if not hasattr(aiosqlite.Connection, "stop"):
+    raise ImportError(f"quorlite needs aiosqlite 0.22.1 or later, not {__version__}")
+
+_ALWAYS_COMPLETED = ("commit", "rollback", "close")
+_CANCELLED = _errors.lost("a task that was using it has been cancelled")
+
+
+def connect(
+    database: Location | None = None, *, iter_chunk_size: int = 64, **keywords: Any
+) -> Connection:
+    """Returns a connection for `await` or `async with`. See `quorlite.connect` for the keywords."""
+    # The properties of a connection run in the thread of the event loop.
+    keywords.setdefault("check_same_thread", False)
+    return Connection(
+        lambda: cast(sqlite3.Connection, quorlite.connect(database, **keywords)), iter_chunk_size
+    )
+
+
+class _Transaction:
+    """The identity of one transaction, so that a late cancellation cannot end the next one."""
+
+    def __init__(self) -> None:
+        self.call_count = 0
+
+
+class _Call:
+    """One queued call. The event loop may cancel it while the connection's thread runs it."""
+
+    def __init__(self, function: Callable[[], Any], control: Control, must_complete: bool) -> None:
+        self.control = control
+        self.is_cancelled = False
+        # The transaction that was open after the call.
+        self.transaction: _Transaction | None = None
+        self._function = function
+        self._must_complete = must_complete
+        self._has_started = False
+        self._has_ended = threading.Event()
+        # Held during an interrupt, which therefore cannot hit the next call.
+        self._lock = threading.Lock()
+
+    def run(self) -> Any:
+        # Each thread sets its flag before it reads the other's, so at least one sees both.
+        self._has_started = True
+        try:
+            return None if self.is_cancelled and not self._must_complete else self._function()
+        finally:
+            with self._lock:
+                self._has_ended.set()
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        if self._has_started and not (self._must_complete or self._has_ended.is_set()):
+            threading.Thread(target=self._interrupt, name="quorlite-cancel", daemon=True).start()
+
+    def _interrupt(self) -> None:
+        # One interrupt is not enough: it has no effect before or between the call's requests.
+        while True:
+            with self._lock:
+                if self._has_ended.is_set():
+                    return
+                self.control.session.interrupt()
+            self._has_ended.wait(PAUSE_SECONDS)
+
+
+class Connection(aiosqlite.Connection):
+    """What `connect()` returns. A cancelled task leaves no transaction open on the server."""
+
+    def __init__(self, connector: Callable[[], sqlite3.Connection], iter_chunk_size: int) -> None:
+        super().__init__(connector, iter_chunk_size)
+        # Only the connection's thread uses this.
+        self._transaction: _Transaction | None = None
+        # Only the event loop uses this: the last call of each task in the open transaction.
+        self._last_calls: dict[asyncio.Task[Any], _Call] = {}
+
+    async def interrupt(self) -> None:
+        """Ends the running statement, and with it its transaction."""
+        await asyncio.to_thread(self._conn.interrupt)
+
+    def stop(self) -> asyncio.Future[Any] | None:
+        """Closes the connection and ends its thread, without waiting. Prefer `close()`."""
+        # SQLAlchemy calls this when its `close()` is cancelled. That `close()` then calls it again,
+        # and would wait forever for the thread that has ended.
+        return super().stop() if self._running else None
+
+    async def _execute(self, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Every awaited method of the connection and of its cursors goes through this one."""
+        # A task that awaits a cancelled one can wake up before the callback of `_watch` runs.
+        for task in [task for task in self._last_calls if task.done()]:
+            self._on_task_done(task)
+        control = cast(quorlite.Connection, self._conn)._initialized()
+        must_complete = getattr(fn, "__name__", None) in _ALWAYS_COMPLETED
+        call = _Call(partial(fn, *args, **kwargs), control, must_complete)
+        try:
+            return await super()._execute(self._run, call)  # type: ignore[no-untyped-call]
+        except asyncio.CancelledError:
+            call.cancel()
+            # The call may have ended just before its cancellation.
+            self._abandon_soon(call)
+            raise
+        finally:
+            if not call.is_cancelled:
+                self._watch(call)
+
+    def _watch(self, call: _Call) -> None:
+        """Follows the current task for as long as its transaction is open."""
+        if call.transaction is None:
+            while self._last_calls:
+                self._last_calls.popitem()[0].remove_done_callback(self._on_task_done)
+            return
+        # A coroutine that the garbage collector closes has no running loop.
+        with suppress(RuntimeError):
+            if task := asyncio.current_task():
+                if task not in self._last_calls:
+                    task.add_done_callback(self._on_task_done)
+                self._last_calls[task] = call
+
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
+        call = self._last_calls.pop(task, None)
+        if call and task.cancelled():
+            self._abandon_soon(call)
+
+    def _abandon_soon(self, call: _Call) -> None:
+        """Does not wait, because a cancelled task may be cancelled again at any `await`."""
+        self._tx.put_nowait((None, partial(self._abandon, call)))
+
+    def _run(self, call: _Call) -> Any:
+        session = call.control.session
+        if not session.is_in_transaction:
+            self._transaction = None
+        try:
+            return call.run()
+        finally:
+            if session.is_in_transaction:
+                self._transaction = call.transaction = self._transaction or _Transaction()
+                self._transaction.call_count += 1
+            else:
+                self._transaction = None
+            if call.is_cancelled:
+                # Another task's commit may be next in the queue.
+                self._abandon(call)
+
+    def _abandon(self, call: _Call) -> None:
+        """Rolls back the transaction of a call, if that is still open."""
+        control, transaction = call.control, call.transaction
+        if transaction is None or transaction is not self._transaction or control.is_closed:
+            return
+        with control.turn():
+            session = control.session
+            if call.is_cancelled and transaction.call_count == 1:
+                control.rollback()
+                self._transaction = None
+            # An interrupted COMMIT may have succeeded, so its error must stay.
+            elif session.is_in_transaction and not (
+                session.loss and session.loss.code == _errors.UNKNOWN
+            ):
+                session.rollback()
+                session._lose(_CANCELLED)
