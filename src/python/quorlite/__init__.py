@@ -23,6 +23,7 @@
 | `_address`    | addresses and their options                               |
 | `_errors`     | from the server's codes to exceptions                     |
 | `_patterns`   | translates the regular expressions of Python              |
+| `_redirect`   | `redirect()`, for libraries that import `sqlite3`         |
 | `aiosqlite`   | the interface of `aiosqlite`; cancellation                |
 | `sqlalchemy`  | the dialect; `_sqlalchemy_async` has its async form       |
 | `django`      | the backend                                               |
@@ -69,6 +70,7 @@ from ._connection import Connection, connect
 from ._control import LEGACY_TRANSACTION_CONTROL
 from ._cursor import Cursor
 from ._errors import OutcomeUnknown, TransactionLost
+from ._redirect import redirect
 from ._row import Row
 
 __all__ = [
@@ -106,6 +108,7 @@ __all__ = [
     "converters",
     "enable_callback_tracebacks",
     "paramstyle",
+    "redirect",
     "register_adapter",
     "register_converter",
     "sqlite_version",

@@ -1,0 +1,116 @@
+"""`redirect()`. It lasts until the process ends, so each test runs a program of its own."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+import textwrap
+from pathlib import Path
+
+import quorlite
+from support import DEADLINE_SECONDS, PATIENT_DRIVER, NodeTest
+
+
+class Redirect(NodeTest):
+    def setUp(self) -> None:
+        super().setUp()
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.directory = Path(scratch.name)
+
+    def run_program(self, text: str) -> list[str]:
+        start = f"import os, pathlib, sqlite3, quorlite\n{PATIENT_DRIVER}\n"
+        command = [sys.executable, "-c", f"{start}URL = {self.node.url!r}{textwrap.dedent(text)}"]
+        output = subprocess.check_output(command, cwd=self.directory, timeout=DEADLINE_SECONDS)
+        return output.decode().splitlines()
+
+    def test_every_spelling_of_the_path_reaches_the_cluster(self) -> None:
+        self.db.execute("CREATE TABLE t (x)")
+        self.run_program("""
+            quorlite.redirect("a b.db", URL)
+            os.symlink(".", "link")
+            names = ["a b.db", b"./a b.db", pathlib.Path("a b.db").absolute(), "link/a b.db"]
+            for number, name in enumerate([*names, "file:a%20b.db?mode=rwc"]):
+                db = sqlite3.dbapi2.connect(database=name, isolation_level=None, uri=True)
+                db.execute("INSERT INTO t VALUES (?)", [number])
+            os.chdir("/")
+            sqlite3.connect(names[2], 5, 0, None).execute("INSERT INTO t VALUES (5)")
+        """)
+        self.assertEqual(self.committed(), [0, 1, 2, 3, 4, 5])
+        self.assertEqual(os.listdir(self.directory), ["link"])
+
+    def test_other_databases_stay_local(self) -> None:
+        schema = self.committed("SELECT name FROM sqlite_schema")
+        self.run_program("""
+            quorlite.redirect("a.db", URL)
+            os.mkdir("other")
+            for name in ["b.db", "other/a.db", ":memory:", "", "file:a.db?mode=memory"]:
+                sqlite3.connect(name, uri=True).execute("CREATE TABLE t (x)")
+        """)
+        self.assertEqual(self.committed("SELECT name FROM sqlite_schema"), schema)
+        files = sorted(str(path.relative_to(self.directory)) for path in self.directory.rglob("*"))
+        self.assertEqual(files, ["b.db", "other", "other/a.db"])
+
+    def test_a_call_that_cannot_be_redirected_fails(self) -> None:
+        errors = self.run_program("""
+            from sqlite3 import connect as early
+            quorlite.redirect("a.db", URL)
+            quorlite.redirect("b.db", URL, password_file="missing")
+            for attempt in [
+                lambda: early("a.db"),
+                lambda: sqlite3.connect("file:a.db?mode=ro", uri=True),
+                lambda: sqlite3.connect("a.db", factory=sqlite3.Connection),
+                lambda: sqlite3.connect("b.db"),
+            ]:
+                try:
+                    print(attempt())
+                except (sqlite3.Error, TypeError) as error:
+                    print(error)
+        """)
+        expected = ["before importing", "mode=ro", "would open a file", "cannot read missing"]
+        self.assertEqual(len(errors), len(expected))
+        for error, part in zip(errors, expected):
+            self.assertIn(part, error)
+        self.assertEqual(os.listdir(self.directory), [])
+
+    def test_bad_arguments_fail_at_once(self) -> None:
+        self.assertRaises(ValueError, quorlite.redirect, ":memory:", self.node.url)
+        self.assertRaises(TypeError, quorlite.redirect, "a.db", self.node.url, timeout=1)
+        self.assertRaises(quorlite.OperationalError, quorlite.redirect, self.node.url, "a.db")
+
+    def test_huey_passes_a_task_to_another_process(self) -> None:
+        start = """
+            quorlite.redirect("huey.db", URL)
+            from huey import SqliteHuey
+            huey = SqliteHuey(filename="huey.db")
+            @huey.task()
+            def add(a, b):
+                return a + b
+        """.rstrip(" ")
+        indent = " " * 12
+        (task_id,) = self.run_program(f"{start}{indent}print(add(1, 2).id)")
+        self.assertEqual(self.committed("SELECT count(*) FROM task"), [1])
+        self.run_program(f"{start}{indent}huey.execute(huey.dequeue())")
+        self.assertEqual(self.run_program(f"{start}{indent}print(huey.result({task_id!r}))"), ["3"])
+        self.assertEqual(os.listdir(self.directory), [])
+
+    def test_diskcache_has_one_cache_in_the_cluster_and_one_in_a_file(self) -> None:
+        remote, local = self.run_program("""
+            quorlite.redirect("shared/cache.db", URL)
+            import diskcache
+            for directory in ["shared", "local"]:
+                with diskcache.Cache(directory, disk_min_file_size=2**30) as cache:
+                    cache["a"], cache["large"], cache["gone"] = {"b": 1.5}, bytes(100_000), 0
+                    with cache.transact():
+                        cache.incr("count", 2)
+                        del cache["gone"]
+                    print(list(cache), cache["a"], cache["count"], len(cache["large"]))
+        """)
+        self.assertEqual(remote, local)
+        self.assertEqual(
+            self.committed("SELECT key FROM Cache ORDER BY 1"), ["a", "count", "large"]
+        )
+        self.assertEqual(os.listdir(self.directory / "shared"), [])
+        self.assertIn("cache.db", os.listdir(self.directory / "local"))
