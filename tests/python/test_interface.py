@@ -190,8 +190,10 @@ class LikeSqlite(NodeTest):
 
 class Differences(NodeTest):
     def test_callbacks_are_refused_by_name(self) -> None:
-        with self.assertRaisesRegex(sqlite3.NotSupportedError, "create_function"):
-            self.db.create_function("one", 0, lambda: 1)
+        with self.assertRaisesRegex(sqlite3.NotSupportedError, "set_authorizer"):
+            self.db.set_authorizer(lambda *_: sqlite3.SQLITE_DENY)
+        with self.assertRaisesRegex(sqlite3.NotSupportedError, "set_progress_handler"):
+            self.db.set_progress_handler(lambda: 1, 1000)
         self.db.set_trace_callback(None)
 
     def test_autocommit_false_works_in_every_python(self) -> None:

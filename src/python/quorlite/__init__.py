@@ -10,6 +10,7 @@
 | `_row`        | `Row`                                                     |
 | `_backup`     | downloads and verifies a copy of the database             |
 | `_control`    | when transactions begin and end; batches and threads      |
+| `_callbacks`  | refuses statements that use functions written in Python   |
 | `_session`    | what is retried, what is lost, and what is unknown        |
 | `_context`    | what a session carries from one transaction to the next   |
 | `_hrana`      | the bodies of requests and responses                      |

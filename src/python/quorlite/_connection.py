@@ -247,10 +247,38 @@ class Connection(_Base):
         self._usable()
         return self._dump({} if filter is None else {"filter": filter})
 
-    create_aggregate = _unsupported("create_aggregate", _NO_CALLBACKS)
-    create_collation = _unsupported("create_collation", _NO_CALLBACKS)
-    create_function = _unsupported("create_function", _NO_CALLBACKS)
-    create_window_function = _unsupported("create_window_function", _NO_CALLBACKS)
+    def create_function(
+        self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
+    ) -> None:
+        """Registers the name. A statement that uses the function raises NotSupportedError."""
+        control = self._usable()
+        with control.turn():
+            control.callbacks.add_function(name, narg)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any]) -> None:
+        """Registers the name. A statement that uses the aggregate raises NotSupportedError."""
+        Connection.create_function(self, name, n_arg, aggregate_class)
+
+    def create_window_function(
+        self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None, /
+    ) -> None:
+        """Like `create_aggregate()`, except that None removes the registration."""
+        control = self._usable()
+        with control.turn():
+            if aggregate_class is None:
+                control.callbacks.remove_function(name, num_params)
+            else:
+                control.callbacks.add_function(name, num_params)
+
+    def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
+        """Registers the name, or removes it for None. Using it raises NotSupportedError."""
+        control = self._usable()
+        with control.turn():
+            if callback is None:
+                control.callbacks.remove_collation(name)
+            else:
+                control.callbacks.add_collation(name)
+
     set_authorizer = _unsupported("set_authorizer", _NO_CALLBACKS)
     set_progress_handler = _unsupported("set_progress_handler", _NO_CALLBACKS)
     set_trace_callback = _unsupported("set_trace_callback", _NO_CALLBACKS)

@@ -7,6 +7,7 @@ import sqlite3
 import threading
 from collections.abc import Sequence
 
+from ._callbacks import Callbacks
 from ._hrana import Answer, Step
 from ._limits import Limits
 from ._session import Session
@@ -32,6 +33,7 @@ class Control:
     def __init__(self, session: Session, timeout: float, check_same_thread: bool) -> None:
         self.session = session
         self.limits = Limits()
+        self.callbacks = Callbacks(session)
         self.lock = threading.RLock()
         self.isolation_level: str | None = ""
         self.autocommit = LEGACY_TRANSACTION_CONTROL
@@ -91,6 +93,7 @@ class Control:
                 session.rollback()
                 self._is_begin_due = False
                 return self.run(steps[1:], may_begin) if steps[1:] else Answer(None)
+            self.callbacks.check(steps[0])
             if session.is_in_transaction:
                 answer = session.run(steps)
             elif self._is_begin_due:
@@ -103,7 +106,7 @@ class Control:
             else:
                 answer = self._run_outside(steps)
             if answer.failure:
-                raise answer.failure.exception()
+                raise self.callbacks.reword(answer.failure).exception()
             return answer
 
     def commit(self) -> None:
@@ -178,6 +181,10 @@ class Batch:
             self.check()
             if control.batch and control.batch is not self:
                 control.batch.send()
+            is_another = bool(self._steps) and self._steps[-1].statement is not step.statement
+            if is_another and control.callbacks.overrides_server:
+                # Only the first step of a request is checked, because it may change the schema.
+                self.send()
             control.batch = self
             self._steps.append(step)
             self._bytes += len(step.statement.json) + len(step.arguments)

@@ -24,12 +24,14 @@ class OutcomeUnknown(sqlite3.DatabaseError):
 LOST = "TRANSACTION_LOST"
 UNKNOWN = "OUTCOME_UNKNOWN"
 UNAVAILABLE = "UNAVAILABLE"
+NOT_SUPPORTED = "NOT_SUPPORTED"
 
 # Any other code is an OperationalError.
 _CLASSES: dict[str, type[sqlite3.Error]] = {
     LOST: TransactionLost,
     "TRANSACTION_TIMEOUT": TransactionLost,
     UNKNOWN: OutcomeUnknown,
+    NOT_SUPPORTED: sqlite3.NotSupportedError,
     "REQUEST_TOO_LARGE": sqlite3.DataError,
     "SQL_MANY_STATEMENTS": sqlite3.ProgrammingError,
     "SQLITE_AUTH": sqlite3.DatabaseError,

@@ -86,6 +86,7 @@ class Statement:
     def __init__(self, sql: str) -> None:
         tokens = [token for token in _TOKEN.findall(sql) if token and token != ";"]
         words = [token.upper() for token in tokens] or [""]
+        self.text = sql
         self.json = encode_basestring(sql).encode()
         # The name of each parameter with its sign, or None for a bare `?`.
         self.parameters = _parameters(tokens)
