@@ -78,6 +78,21 @@ class Broken(FailureTest):
         self.assert_failed_until_rollback(sqlite3.OperationalError)
         self.assertEqual(self.committed(), [9])
 
+    def test_begin_works_once_a_commit_has_reported_the_loss(self) -> None:
+        self.db.isolation_level = None
+        for commit in (self.db.commit, lambda: self.db.execute("COMMIT")):
+            self.db.execute("BEGIN IMMEDIATE")
+            self.db.execute(INSERT, [1])
+            self.assertRaises(TransactionLost, self.lose_a_response)
+            self.assertRaises(TransactionLost, self.db.execute, "BEGIN")
+            self.assertRaises(TransactionLost, commit)
+            self.assertRaises(TransactionLost, self.db.execute, INSERT, [2])
+            self.assertRaises(TransactionLost, self.db.execute, "SAVEPOINT s")
+            self.db.execute("BEGIN IMMEDIATE")
+            self.db.execute(INSERT, [3])
+            commit()
+        self.assertEqual(self.committed(), [3, 3])
+
     def test_an_unanswered_commit_stays_unknown(self) -> None:
         for begin, commit in (("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")):
             self.db.execute(begin)

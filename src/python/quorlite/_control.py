@@ -93,9 +93,12 @@ class Control:
                 session.rollback()
                 self._is_begin_due = False
                 return self.run(steps[1:], may_begin) if steps[1:] else Answer(None)
+            if first.verb == "BEGIN" and session.has_commit_failed:
+                session.rollback()
+                self._is_begin_due = False
             self.callbacks.check(steps[0])
             if session.is_in_transaction:
-                answer = session.run(steps)
+                answer = self._run_inside(steps)
             elif self._is_begin_due:
                 answer = self._begin_and_run("", steps)
             elif may_begin and first.is_dml and self.begins_before_changes:
@@ -153,6 +156,13 @@ class Control:
             return answer
         self._is_begin_due = False
         return self.session.run(steps)
+
+    def _run_inside(self, steps: Sequence[Step]) -> Answer:
+        try:
+            return self.session.run(steps)
+        finally:
+            if self.session.loss and steps[0].statement.verb in ("COMMIT", "END") and not steps[1:]:
+                self.session.has_commit_failed = True
 
     def _run_outside(self, steps: Sequence[Step]) -> Answer:
         if self._timeout < _QUEUE_SECONDS and len(steps) == 1 and steps[0].statement.takes_lock:

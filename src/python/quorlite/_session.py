@@ -49,6 +49,8 @@ class Session:
         self.is_in_transaction = False
         self.has_written = False
         self.loss: Failure | None = None
+        # Whether a COMMIT has reported the loss, so that the program knows the transaction is over.
+        self.has_commit_failed = False
         self._connect_seconds = min(connect_seconds, nodes.failover_seconds)
         self._baton: str | None = None
         # Whether BEGIN has opened the transaction, so that no RELEASE commits it.
@@ -95,7 +97,7 @@ class Session:
             if self.is_in_transaction:
                 self._abandon()
         self.loss = None
-        self.is_in_transaction = self.has_written = False
+        self.is_in_transaction = self.has_written = self.has_commit_failed = False
 
     def interrupt(self) -> None:
         self._end_downloads(INTERRUPTED)
