@@ -70,7 +70,7 @@ pages![
     ("console", "The page in the browser: queries, backups, the history"),
     ("api", "The HTTP API: all endpoints and parameters"),
     ("transactions", "Sessions: guarantees, migrations, limits, tested clients"),
-    ("python", "The package for Python: sqlite3's interface, SQLAlchemy, Django"),
+    ("python", "The package for Python: sqlite3's interface, asyncio, SQLAlchemy, Django"),
     ("cdc", "Change data capture: send every changed row to an endpoint"),
     ("extensions", "Loading SQLite extensions"),
     ("sqlite", "Where SQL differs from plain SQLite, and why"),
