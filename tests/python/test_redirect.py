@@ -77,6 +77,7 @@ class Redirect(NodeTest):
 
     def test_bad_arguments_fail_at_once(self) -> None:
         self.assertRaises(ValueError, quorlite.redirect, ":memory:", self.node.url)
+        self.assertRaisesRegex(ValueError, "path of a file first", quorlite.redirect, self.node.url)
         self.assertRaises(TypeError, quorlite.redirect, "a.db", self.node.url, timeout=1)
         self.assertRaises(quorlite.OperationalError, quorlite.redirect, self.node.url, "a.db")
 

@@ -34,6 +34,9 @@ def redirect(path: Location, database: Location | None = None, **options: Any) -
     `database` and the options, such as `password_file`, are those of `connect()`. Call this before
     importing the library that opens the file. The file itself is neither read nor changed.
     """
+    # An address in place of the path would match no call, so the data would silently stay local.
+    if os.fsdecode(path).startswith(("http://", "https://", "unix:")) and database is None:
+        raise ValueError("redirect() needs the path of a file first, and then the address")
     real_path, _ = _parse(path)
     if real_path is None:
         raise ValueError(f"redirect() needs the path of a file, not {path!r}")
