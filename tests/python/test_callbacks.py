@@ -50,6 +50,26 @@ class Callbacks(RelayTest):
         self.assertEqual(self.committed("SELECT b FROM d"), ["LOWER(1)"])
         self.assertEqual(self.committed(), [1, 2])
 
+    def test_the_actions_of_foreign_keys_are_checked(self) -> None:
+        self.db.executescript("""PRAGMA foreign_keys = ON;
+            CREATE TABLE p (a PRIMARY KEY); CREATE TABLE q (a INTEGER PRIMARY KEY);
+            CREATE TABLE c (a PRIMARY KEY REFERENCES P ON DELETE CASCADE);
+            CREATE TABLE g (a REFERENCES c ON DELETE CASCADE);
+            CREATE TABLE u (a REFERENCES q ON UPDATE CASCADE, b AS (lower(a)) STORED);
+            CREATE TABLE s (a PRIMARY KEY);
+            CREATE TABLE d (a DEFAULT (lower('A')) REFERENCES s ON DELETE SET DEFAULT);
+            CREATE TABLE tree (a PRIMARY KEY, b REFERENCES tree ON DELETE CASCADE);
+            CREATE TRIGGER r AFTER DELETE ON g BEGIN INSERT INTO t VALUES (lower('A')); END;
+            INSERT INTO p VALUES (1); INSERT INTO c VALUES (1); INSERT INTO g VALUES (1)""")
+        self.db.create_function("lower", 1, str.lower)
+        self.db.isolation_level = None
+        self.assert_refused("lower", "DELETE FROM p", "DELETE FROM p WHERE a = 1")
+        self.assert_refused("lower", "REPLACE INTO p VALUES (1)", "UPDATE q SET a = 2")
+        self.assert_refused("lower", "DROP TABLE p", "DELETE FROM s")
+        self.db.executescript("""INSERT INTO p VALUES (2); DELETE FROM tree;
+            PRAGMA foreign_keys = OFF; DELETE FROM p""")
+        self.assertEqual(self.committed(), [])
+
     def test_a_script_stops_at_the_first_use(self) -> None:
         self.db.create_function("lower", -1, str.lower)
         script = """INSERT INTO t VALUES (1); CREATE VIEW v AS SELECT lower('A');

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ._errors import NOT_SUPPORTED, Failure
@@ -29,6 +29,16 @@ _INLINED = frozenset(
 _PATTERN_OPERATORS = frozenset({"glob", "like"})
 _RANGE_OPCODES = frozenset({"SeekGE", "SeekGT", "SeekLE", "SeekLT"})
 _CHECK = re.compile(r"\bCHECK\b", re.I)
+
+# A program without these cannot remove or change a parent key.
+_REMOVAL_OPCODES = frozenset({"Clear", "Delete", "Destroy", "IdxDelete"})
+_PASSIVE_ACTIONS = ("NO ACTION", "RESTRICT")
+_FOREIGN_KEYS = """SELECT parent.rootpage, '{0}', child.name, k."from", k.on_delete, k.on_update,
+        (SELECT dflt_value FROM pragma_table_info(child.name, '{0}') WHERE name = k."from")
+    FROM pragma_foreign_keys AS setting, {0}.sqlite_schema AS child,
+        pragma_foreign_key_list(child.name, '{0}') AS k, {0}.sqlite_schema AS parent
+    WHERE setting.foreign_keys AND child.type = 'table' AND parent.type = 'table'
+        AND parent.name = k."table" COLLATE NOCASE"""
 
 _CALL_OPCODES = ("Function", "PureFunc", "Agg")
 _CALL = re.compile(r"(.*)\((-?\d+)\)", re.S)
@@ -90,11 +100,33 @@ class Callbacks:
             return
         if not self.overrides_server:
             return
-        program = self._query(f"EXPLAIN {statement.text}", step.arguments)
+        program = self._check_program(statement, step.arguments)
+        self._check_actions(program, set())
+
+    def _check_program(self, statement: Statement, arguments: bytes = b"") -> list[list[Any]]:
+        program = self._query(f"EXPLAIN {statement.text}", arguments)
         for _, opcode, _, _, _, operand, *_ in program:
             if failure := self._check_instruction(opcode, operand or ""):
                 raise failure.exception()
         self._check_omitted(statement, program)
+        return program
+
+    def _check_actions(self, program: list[list[Any]], checked: set[str]) -> None:
+        """Checks an equivalent statement for each foreign key action that the program may cause.
+
+        Until a transaction has written, the server explains with foreign keys off.
+        """
+        opcodes = {row[1] for row in program}
+        if "FkCounter" in opcodes or not opcodes & _REMOVAL_OPCODES:
+            return
+        written = {row[3] for row in program if row[1] == "OpenWrite"}
+        written |= {row[2] for row in program if row[1] in ("Clear", "Destroy")}
+        keys = self._query(" UNION ALL ".join(map(_FOREIGN_KEYS.format, ("main", "temp"))))
+        for root_page, *key in keys:
+            for sql in _equivalents(*key) if root_page in written else ():
+                if sql not in checked:
+                    checked.add(sql)
+                    self._check_actions(self._check_program(Statement(sql)), checked)
 
     def reword(self, failure: Failure) -> Failure:
         """Explains why SQLite does not know a name that the program has registered."""
@@ -155,6 +187,19 @@ class Callbacks:
             raise self.reword(answer.failure).exception()
         entries = iter(answer.rows.take, None) if answer.rows else ()
         return [[cell.get("value") for cell in entry["row"]] for entry in entries]
+
+
+def _equivalents(
+    schema: str, child: str, column: str, on_delete: str, on_update: str, default: str | None
+) -> Iterator[str]:
+    """Yields statements that run the same triggers and expressions as a foreign key's actions."""
+    child, column = ('"' + name.replace('"', '""') + '"' for name in (child, column))
+    if on_delete == "CASCADE":
+        yield f"DELETE FROM {schema}.{child}"
+    if on_delete.startswith("SET") or on_update not in _PASSIVE_ACTIONS:
+        # Only an expression can call a function, and a bare word would be read as a column.
+        is_computed = "SET DEFAULT" in (on_delete, on_update) and "(" in (default or "")
+        yield f"UPDATE {schema}.{child} SET {column} = {default if is_computed else 'NULL'}"
 
 
 def _refuse_mention(names: Iterable[str], texts: list[str]) -> None:
