@@ -17,6 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker, create_async
 
 import quorlite
 from quorlite import aiosqlite
+from relay import RelayTest
 from support import DEADLINE_SECONDS, Cluster, NodeTest, eventually, fetch
 
 INSERT = "INSERT INTO t VALUES (?)"
@@ -266,6 +267,24 @@ class Cancellation(AsyncTest):
         await self.cancel(task)
         await db.commit()
         self.assertEqual(self.committed(), [1, 2])
+
+
+class Unanswered(RelayTest, unittest.IsolatedAsyncioTestCase):
+    async def test_begin_does_not_hide_the_unknown_outcome_of_a_cancelled_commit(self) -> None:
+        may_continue = threading.Event()
+        async with aiosqlite.connect(self.relay.url, isolation_level=None) as db:
+            await db.execute("BEGIN")
+            await db.execute(INSERT, [1])
+            self.relay.drop_response = b"COMMIT"
+            db._tx.put_nowait((None, may_continue.wait))
+            commit = asyncio.ensure_future(db.commit())
+            await asyncio.sleep(0)
+            commit.cancel()
+            await asyncio.wait([commit])
+            may_continue.set()
+            with self.assertRaises(quorlite.OutcomeUnknown):
+                await db.execute("BEGIN")
+            await db.rollback()
 
 
 class Dialect(AsyncTest):

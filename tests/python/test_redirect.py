@@ -41,6 +41,21 @@ class Redirect(NodeTest):
         self.assertEqual(self.committed(), [0, 1, 2, 3, 4, 5])
         self.assertEqual(os.listdir(self.directory), ["link"])
 
+    def test_a_path_stays_redirected_in_the_home_directory_and_behind_a_changed_link(self) -> None:
+        self.db.execute("CREATE TABLE t (x)")
+        self.run_program("""
+            os.environ["HOME"] = os.getcwd()
+            os.mkdir("old"), os.mkdir("new"), os.symlink("old", "current")
+            quorlite.redirect("~/a.db", URL)
+            quorlite.redirect("current/b.db", URL)
+            os.remove("current"), os.symlink("new", "current")
+            for number, name in enumerate(["a.db", "current/b.db"]):
+                db = sqlite3.connect(name, isolation_level=None)
+                db.execute("INSERT INTO t VALUES (?)", [number])
+        """)
+        self.assertEqual(self.committed(), [0, 1])
+        self.assertEqual(list(self.directory.rglob("*.db")), [])
+
     def test_other_databases_stay_local(self) -> None:
         schema = self.committed("SELECT name FROM sqlite_schema")
         self.run_program("""

@@ -14,6 +14,7 @@ import os
 import sqlite3
 import sqlite3.dbapi2
 import sys
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -24,7 +25,7 @@ from ._errors import cannot_open
 # The parameters of a `file:` URI that ask for nothing but an ordinary connection.
 _PLAIN_PARAMETERS = {("mode", "rw"), ("mode", "rwc"), ("cache", "private")}
 
-# The address and the options for each real path.
+# The address and the options for each path.
 _targets: dict[str, tuple[Location | None, dict[str, Any]]] = {}
 
 
@@ -37,8 +38,8 @@ def redirect(path: Location, database: Location | None = None, **options: Any) -
     # An address in place of the path would match no call, so the data would silently stay local.
     if os.fsdecode(path).startswith(("http://", "https://", "unix:")) and database is None:
         raise ValueError("redirect() needs the path of a file first, and then the address")
-    real_path, _ = _parse(path)
-    if real_path is None:
+    paths, _ = _parse(os.path.expanduser(path))
+    if not paths:
         raise ValueError(f"redirect() needs the path of a file, not {path!r}")
     for name in options.keys() - _address.OPTIONS:
         raise TypeError(f"redirect() got an unexpected keyword argument {name!r}")
@@ -46,7 +47,7 @@ def redirect(path: Location, database: Location | None = None, **options: Any) -
         # Some libraries swallow the errors of `connect()`, so a malformed address fails here.
         _address.parse(os.fsdecode(database))
     _install()
-    _targets[real_path] = (database, options)
+    _targets.update(dict.fromkeys(paths, (database, options)))
 
 
 @functools.cache
@@ -55,8 +56,9 @@ def _install() -> None:
 
     @functools.wraps(original)
     def choose(database: Any, *arguments: Any, **keywords: Any) -> Any:
-        path, parameters = _parse(database)
-        if path not in _targets:
+        paths, parameters = _parse(database)
+        path = _redirected(paths)
+        if path is None:
             return original(database, *arguments, **keywords)
         for name, value in parameters - _PLAIN_PARAMETERS:
             raise sqlite3.NotSupportedError(f"a redirected file cannot have {name}={value}")
@@ -69,15 +71,22 @@ def _install() -> None:
 
 
 def _refuse_local_open(event: str, arguments: tuple[Any, ...]) -> None:
-    if event == "sqlite3.connect" and (path := _parse(arguments[0])[0]) in _targets:
+    if event == "sqlite3.connect" and (path := _redirected(_parse(arguments[0])[0])):
         raise cannot_open(
             f"{path} is redirected to a cluster, but this call would open the local file. Call "
             "quorlite.redirect() before importing the library, and open it with sqlite3.connect()"
         )
 
 
-def _parse(database: Any) -> tuple[str | None, set[tuple[str, str]]]:
-    """Returns the real path, or None if there is no file, and the parameters of a URI."""
+def _redirected(paths: list[str]) -> str | None:
+    return next((path for path in paths if path in _targets), None)
+
+
+def _parse(database: Any) -> tuple[list[str], set[tuple[str, str]]]:
+    """Returns the paths of the file, if there is one, and the parameters of a URI.
+
+    The path counts with and without its symbolic links, because a deployment may change a link.
+    """
     try:
         name, parameters = os.fsdecode(database), set()
         # Many builds of SQLite accept a URI even without `uri=True`.
@@ -85,8 +94,8 @@ def _parse(database: Any) -> tuple[str | None, set[tuple[str, str]]]:
             uri = urlsplit(name)
             name, parameters = unquote(uri.path), set(parse_qsl(uri.query))
         if name not in ("", ":memory:") and ("mode", "memory") not in parameters:
-            return os.path.realpath(name), parameters
+            return [str(Path(name).absolute()), os.path.realpath(name)], parameters
     except (TypeError, ValueError, OSError):
         # `sqlite3` reports a bad argument itself.
         pass
-    return None, set()
+    return [], set()

@@ -226,6 +226,8 @@ class Connection(aiosqlite.Connection):
             return
         with control.turn():
             session = control.session
+            # Nobody has seen the error of a cancelled COMMIT, so a BEGIN must not discard it.
+            session.has_commit_failed &= not call.is_cancelled
             if call.is_cancelled and transaction.call_count == 1:
                 control.rollback()
                 self._transaction = None
