@@ -217,3 +217,20 @@ fn a_value_that_reads_the_clock_and_a_reverted_column_is_no_timestamp() {
         assert_eq!(quorlite(&server, &["revert", &entry]).run().status, Some(status), "{input}");
     }
 }
+
+#[test]
+fn row_counts_show_whether_one_request_has_reused_a_key() {
+    let server = Server::fresh();
+    for (deleted, inserted, is_reverted) in [("1", 4, true), ("1", 1, false), ("1, 2", 2, false)] {
+        let later = [
+            format!("DELETE FROM users WHERE id IN ({deleted})"),
+            format!("INSERT INTO users VALUES({inserted}, 'new', 0, 0)"),
+            "UPDATE users SET roles = 'admin' WHERE id = 3".to_owned(),
+        ];
+        for batching in [Batching::Requests, Batching::OneRequest, Batching::OneText] {
+            let (is_done, rows) = revert(&server, "UPDATE users SET active = 0", &later, batching);
+            assert_eq!(is_done, is_reverted, "{batching:?}: {later:?}");
+            assert!(!is_done || rows == rows_of_plain_sqlite(&later), "{batching:?}: {rows}");
+        }
+    }
+}

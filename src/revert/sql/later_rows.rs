@@ -12,6 +12,7 @@ use std::sync::Arc;
 use rusqlite::OptionalExtension as _;
 use serde::{Deserialize, Serialize};
 
+use super::counted_deletes::without_counted_deletes;
 use super::later_writes::{KeyReuse, LaterWrites};
 use super::staging::{staged, values};
 use super::target::RevertTarget;
@@ -345,8 +346,19 @@ impl TableHistory {
                 }
             };
             let has_updates = rows.iter().any(|row| matches!(row.presence, Presence::Both));
+            // Triggers and foreign keys delete rows that the statement does not count.
+            let counts_all = !has_feeders
+                && !changed.is_schema_changed
+                && schema.find("table", name).is_some_and(|table| !table.has_word("cascade"));
+            let keeps_keys = || {
+                let lost = rows.iter().filter(|row| matches!(row.presence, Presence::Second));
+                without_counted_deletes(&changes, name, lost.count()).is_some_and(|others| {
+                    EntryEffect::of(&others, &schema, name, &key) != EntryEffect::MayReplace
+                })
+            };
             let may_replace = has_updates
                 && effect() == EntryEffect::MayReplace
+                && !(counts_all && keeps_keys())
                 && !self.is_revert_within(&changes);
             self.has_updates |= has_updates;
             for row in rows {

@@ -23,6 +23,7 @@
 //! | `reverted_entry` | what is known of the writes since, and what the script assumes |
 //! | `later_writes` | what the statements since an entry may have done |
 //! | `later_rows` | which keys those entries have really given to other rows |
+//! | `counted_deletes` | rules that out within one entry, by its row counts |
 //! | `hidden` | the later writes that changed nothing because of the entry |
 //! | `restore_tables` | which definitions a restore keeps, and what identifies a row |
 //! | `restore_derived` | how a restore keeps indexes and sums correct |
@@ -49,6 +50,7 @@
 //! | `error` | why nothing is changed |
 
 mod bulk;
+mod counted_deletes;
 mod derived;
 mod doubts;
 mod ended_rows;
