@@ -23,6 +23,14 @@ pub(super) struct FailedWrite<'s> {
     pub(super) has_temporary: bool,
 }
 
+/// An instruction that ends the statement with the resolution FAIL.
+struct FailExit {
+    code: i64,
+    is_in_trigger: bool,
+    /// Whether its own program writes to a table before it.
+    follows_write: bool,
+}
+
 /// Whether a statement or a definition has the word FAIL outside comments and quotes.
 pub(in crate::db) fn is_in(sql: &str) -> bool {
     lexer::non_blank(sql).any(|token| token.is_word("FAIL"))
@@ -54,28 +62,34 @@ impl FailedWrite<'_> {
     fn program_may_have_kept_work(&self, connection: &Connection) -> Result<bool> {
         let mut explained = connection.prepare(&format!("EXPLAIN {}", self.sql))?;
         let mut instructions = explained.raw_query();
-        let (mut programs, mut has_nested_trigger) = (0, false);
-        let (mut can_fail, mut can_fail_in_trigger) = (false, false);
+        let (mut programs, mut has_nested_trigger, mut follows_write) = (0, false, false);
+        let mut exits = Vec::new();
         while let Some(instruction) = instructions.next()? {
             let number = |name| instruction.get::<_, i64>(name);
-            programs += usize::from(number("addr")? == 0);
-            let fails = match instruction.get_ref("opcode")?.as_str()? {
-                "Halt" | "HaltIfNull" => {
-                    (number("p1")?, number("p2")?) == (self.code.into(), RESOLUTION_FAIL)
-                }
-                "VUpdate" => number("p5")? == RESOLUTION_FAIL,
-                opcode => {
-                    has_nested_trigger |= opcode == "Program" && programs > 1;
-                    false
-                }
+            if number("addr")? == 0 {
+                (programs, follows_write) = (programs + 1, false);
+            }
+            let (opcode, is_in_trigger) = (instruction.get_ref("opcode")?.as_str()?, programs > 1);
+            let code = match opcode {
+                "Halt" | "HaltIfNull" if number("p2")? == RESOLUTION_FAIL => Some(number("p1")?),
+                "VUpdate" if number("p5")? == RESOLUTION_FAIL => Some(self.code.into()),
+                _ => None,
             };
-            can_fail |= fails;
-            can_fail_in_trigger |= fails && programs > 1;
+            exits.extend(code.map(|code| FailExit { code, is_in_trigger, follows_write }));
+            has_nested_trigger |= is_in_trigger && opcode == "Program";
+            follows_write |= ["OpenWrite", "Clear", "VUpdate"].contains(&opcode);
         }
         // SQLite does not count the rows of a step that fails midway. A step ends like that through
         // a constraint, or through a RAISE in one of its own triggers.
         let may_end_step = self.code != ffi::SQLITE_CONSTRAINT_TRIGGER || has_nested_trigger;
-        Ok(can_fail && self.has_counted || can_fail_in_trigger && may_end_step)
+        // A cascade that has failed midway leaves orphans, and that error replaces the first one.
+        let hides_code = self.code == ffi::SQLITE_CONSTRAINT_FOREIGNKEY && has_nested_trigger;
+        let mut possible =
+            exits.iter().filter(|exit| hides_code || exit.code == i64::from(self.code));
+        // An earlier step that matched no row counts too, like any other committed write.
+        Ok(possible.any(|exit| {
+            self.has_counted || exit.is_in_trigger && (may_end_step || exit.follows_write)
+        }))
     }
 }
 
@@ -120,5 +134,31 @@ mod tests {
             let failed = FailedWrite { sql, code, has_counted, has_temporary: false };
             assert_eq!(failed.may_have_kept_work(&connection), Ok(state() != before), "{sql}");
         }
+    }
+
+    #[test]
+    fn a_failed_cascade_and_a_step_that_matched_no_row_are_kept_work() {
+        let connection = Connection::open_in_memory().unwrap();
+        let schema = "PRAGMA foreign_keys=ON; CREATE TABLE parent(id INTEGER PRIMARY KEY);
+            CREATE TABLE child(id REFERENCES parent ON DELETE CASCADE); CREATE TABLE jobs(id);
+            INSERT INTO parent VALUES(1); INSERT INTO child VALUES(1);
+            CREATE TRIGGER stay BEFORE DELETE ON child BEGIN SELECT RAISE(FAIL, 'no'); END;
+            CREATE TRIGGER job BEFORE INSERT ON jobs BEGIN
+                DELETE FROM jobs WHERE id = 9; SELECT RAISE(FAIL, 'no');
+            END;
+            BEGIN";
+        connection.execute_batch(schema).unwrap();
+        for (sql, is_kept) in [
+            ("INSERT INTO child VALUES(2)", false),
+            ("DELETE FROM child", false),
+            ("INSERT INTO jobs VALUES(1)", true),
+            ("DELETE FROM parent", true),
+        ] {
+            let error = connection.execute(sql, []).unwrap_err();
+            let code = error.sqlite_error().unwrap().extended_code;
+            let failed = FailedWrite { sql, code, has_counted: false, has_temporary: false };
+            assert_eq!(failed.may_have_kept_work(&connection), Ok(is_kept), "{sql}");
+        }
+        assert!(!connection.prepare("SELECT 1 FROM parent").unwrap().exists([]).unwrap());
     }
 }
