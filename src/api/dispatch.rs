@@ -97,6 +97,7 @@ impl Api {
             return reply::text(403, browsers::REFUSAL_OF_SITE);
         }
         keys::move_to_own_path(request);
+        hrana::routes::move_setting_to_header(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
             RouteMatch::Route(route) => {
                 let reply = self.answer_route(route, request, origin);

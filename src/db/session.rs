@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Statement;
 use crate::db::run::codes;
+use crate::db::run::counters::CounterOrigins;
 use crate::db::run::outcome::Rows;
 use crate::db::run::row_spool::RowSpool;
+use crate::db::run::state_warning::StateWarnings;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::KeyEnforcement;
 use crate::db::sql::lexer::Tokens;
@@ -31,6 +33,9 @@ const CACHED_PAGES: u64 = 16;
 
 /// The memory of that cache and its connection.
 const TEMPORARY_BYTES: u64 = 256 << 10;
+
+/// The error code of a statement that needs state which ends, or has ended, with a session.
+pub(crate) const SESSION_CLOSES: &str = "SESSION_CLOSES";
 
 /// A statement in a batch.
 #[derive(Debug)]
@@ -79,13 +84,6 @@ impl StepCondition {
 }
 
 impl SessionStep {
-    /// Whether a write comes from a tool, and not from an application beside it. A script asks for
-    /// no rows, and only a tool empties a whole table.
-    pub(in crate::db) fn is_of_tool(&self) -> bool {
-        let has = |word| scan::has_word(&self.statement.sql, word);
-        !self.wants_rows || has("DELETE") && !has("WHERE")
-    }
-
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
         let mut kind = StepAction::of(&statement.sql);
@@ -222,11 +220,12 @@ impl StepError {
     }
 
     pub(in crate::db) fn unexpected_key_action() -> Self {
-        let message = "this statement could change other rows through a foreign key. The client \
-                       has just sent PRAGMA foreign_keys=OFF, but has closed that session. Send \
-                       the pragma in one script with the statements that need it, as migrate() \
-                       and executeMultiple() do. To allow the change, send PRAGMA foreign_keys=ON";
-        Self::new("SESSION_CLOSES", message)
+        let message = "this statement could change other rows through a foreign key, and a client \
+                       like this one has just sent PRAGMA foreign_keys=OFF in a session that has \
+                       closed. To run without foreign keys, send the pragma in one script with the \
+                       statements that need it, or end the program's URL with /foreign-keys-off/. \
+                       To allow the change, send PRAGMA foreign_keys=ON";
+        Self::new(SESSION_CLOSES, message)
     }
 
     /// Whether the SQL itself may have asked for the rollback that came with this error.
@@ -250,6 +249,15 @@ pub(crate) struct SessionContext {
     pub(in crate::db) last_insert_id: i64,
     pub(in crate::db) changes: u64,
     pub(crate) total_changes: u64,
+    /// Whether the session has set `last_insert_id` and `changes`.
+    #[serde(default)]
+    pub(crate) counter_origins: CounterOrigins,
+    /// Whether the request has made a temporary object or a setting that no statement has used.
+    #[serde(skip)]
+    pub(crate) has_unused_state: bool,
+    /// The warnings that the client has not been sent yet.
+    #[serde(skip)]
+    pub(crate) warnings: StateWarnings,
     /// The other pragmas that the session has set, with their values.
     pub(in crate::db) pragmas: BTreeMap<String, String>,
     #[serde(skip)]

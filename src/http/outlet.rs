@@ -3,6 +3,7 @@
 //! The head goes out with the first bytes. If the producer finishes without sending anything, the
 //! body is sent with a `Content-Length`. An unfinished body never looks complete.
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,7 +18,7 @@ pub struct Outlet<'o> {
     /// Buffer for the response head.
     pub(super) head: &'o mut Vec<u8>,
     pub(super) status: u16,
-    pub(super) headers: &'o [Header],
+    pub(super) headers: Cow<'o, [Header]>,
     pub(super) options: SendOptions,
     pub(super) state: OutletState,
 }
@@ -65,6 +66,13 @@ impl Outlet<'_> {
     /// Changes the status. Has no effect once sending has started.
     pub fn set_status(&mut self, status: u16) {
         self.status = status;
+    }
+
+    /// Adds a header, unless the response has it already. Has no effect once sending has started.
+    pub(crate) fn add_header(&mut self, header: Header) {
+        if !self.headers.contains(&header) {
+            self.headers.to_mut().push(header);
+        }
     }
 
     /// Runs the producer `make` and returns whether the connection can be kept alive.
@@ -118,6 +126,6 @@ impl Outlet<'_> {
     fn print_head(&mut self, ending: &ReplyFraming) -> Option<()> {
         let keeps_alive = self.options.keeps_alive && !matches!(ending, ReplyFraming::Close);
         let options = SendOptions { keeps_alive, ..self.options };
-        reply::print_head(self.head, self.status, self.headers, ending, options)
+        reply::print_head(self.head, self.status, &self.headers, ending, options)
     }
 }

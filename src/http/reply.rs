@@ -100,7 +100,8 @@ pub(super) fn send(
         _ if matches!(status, 204 | 304) => ReplyFraming::NoBody,
         Content::Pushed(make) if !options.is_head => {
             let (head, headers, state) = (scratch, headers.as_slice(), OutletState::NotBegun);
-            return Outlet { stream, head, status, headers, options, state }.run(make);
+            return Outlet { stream, head, status, headers: headers.into(), options, state }
+                .run(make);
         }
         Content::Empty => ReplyFraming::Length(0),
         Content::Bytes(ref bytes) => ReplyFraming::Length(bytes.len() as u64),

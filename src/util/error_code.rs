@@ -22,6 +22,9 @@ pub(crate) const NOTHING_LOADED: &str = "nothing was loaded: the file has no dat
 pub(crate) const KEYS_TURNED_OFF: &str =
     "PRAGMA foreign_keys=OFF in a request turns foreign keys off";
 
+/// The same for the opposite change.
+pub(crate) const KEYS_TURNED_ON: &str = "PRAGMA foreign_keys=ON in a request turns foreign keys on";
+
 /// The response header of a write that the local past could not keep. It holds a sentence.
 pub(crate) const PAST_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";
 

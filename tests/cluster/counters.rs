@@ -67,18 +67,6 @@ fn a_member_joins_restarts_moves_and_is_reaped() {
 }
 
 #[test]
-fn a_follower_passes_on_the_warning_of_a_lost_row_id() {
-    let cluster = leader_and_replica();
-    let body = br#"["INSERT INTO t VALUES(last_insert_rowid())"]"#;
-    for target in ["/db/execute", "/db/request", "/db/execute?queue&wait"] {
-        let reply = cluster.node(2).request("POST", target, body);
-        let warning = reply.header("X-QUORLITE-WARNING");
-        assert!(warning.contains("last_insert_rowid()"), "{target}");
-    }
-    assert_eq!(cluster.node(1).rows("SELECT count(*) FROM t WHERE a = 0")[0][0], 3);
-}
-
-#[test]
 fn a_forwarded_request_counts_once_on_each_side() {
     let cluster = leader_and_replica();
     let (write, read) = (r#"["INSERT INTO t VALUES(1)"]"#, r#"["SELECT 1"]"#);

@@ -20,7 +20,7 @@ use crate::support::programs::server_program;
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Longest wait for an answer that a test requires.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(120);
 
 /// Lines of the log shown when a test fails.
 const LOG_LINES_SHOWN: usize = 40;

@@ -8,7 +8,8 @@ use super::generator::Request;
 use super::plain::{Answer, has_failed};
 use super::play::Subject;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
-use crate::cluster::node::Node;
+use crate::cluster::node::{ANSWER_MAX, Node};
+use crate::support::client::Client;
 
 /// Each write begins with this. Its result is the request's place in the log.
 const TAKE_TURN: &str = "UPDATE turn SET n = n + 1 RETURNING n";
@@ -83,7 +84,11 @@ fn send(node: &Node, route: &str, request: &Request) -> Answer {
     let transaction = if request.transaction { "&transaction" } else { "" };
     let target = format!("/db/{route}?exact&blob_array&timeout=2m{transaction}");
     let body: Json = request.statements.iter().map(encode).collect();
-    let reply = node.request("POST", &target, body.to_string().as_bytes());
+    // The reference opens a connection for each request, and so does our own client. The counters
+    // that other clients share are compared with SQLite in `server::connection_state`.
+    let headers = [("Content-Type", "application/json"), ("User-Agent", "quorlite/test")];
+    let mut client = Client::connect_within(node.http, ANSWER_MAX).unwrap();
+    let reply = client.request("POST", &target, &headers, body.to_string().as_bytes()).unwrap();
     let json = reply.json();
     assert!(reply.status() == 200 && json["error"].is_null(), "{body}: {}", reply.text());
     json["results"].as_array().unwrap().iter().map(decode).collect()

@@ -6,6 +6,7 @@ mod backup_http;
 mod bad_bodies;
 mod bad_files;
 mod bad_requests;
+mod connection_state;
 mod crash_loop;
 mod damage;
 mod digest;

@@ -11,6 +11,8 @@ pub(crate) struct Stream {
     pub(crate) address: SocketAddr,
     pub(crate) baton: Value,
     pub(crate) token: Option<String>,
+    /// Whether it says that each session is a new connection, as our own clients do.
+    pub(crate) keeps_sessions: bool,
 }
 
 pub(crate) fn execute(sql: &str) -> Value {
@@ -29,17 +31,18 @@ pub(crate) fn rows_of(result: &Value) -> Value {
 
 impl Stream {
     pub(crate) fn to(address: SocketAddr) -> Self {
-        Self { address, baton: Value::Null, token: None }
+        Self { address, baton: Value::Null, token: None, keeps_sessions: false }
     }
 
     /// Another client that has the same baton.
     pub(crate) fn copy(&self) -> Self {
-        Self { address: self.address, baton: self.baton.clone(), token: self.token.clone() }
+        Self { baton: self.baton.clone(), token: self.token.clone(), ..*self }
     }
 
     pub(crate) fn post(&self, path: &str, body: &Value) -> Reply {
         let login = self.token.as_ref().map(|token| format!("Bearer {token}"));
-        let headers: Vec<_> = login.iter().map(|it| ("Authorization", it.as_str())).collect();
+        let mut headers: Vec<_> = login.iter().map(|it| ("Authorization", it.as_str())).collect();
+        headers.extend(self.keeps_sessions.then_some(("X-QUORLITE-FOREIGN-KEYS", "rows")));
         let sent = Client::connect(self.address)
             .and_then(|mut it| it.request("POST", path, &headers, body.to_string().as_bytes()));
         sent.unwrap_or_else(|error| panic!("{body}: {error}"))

@@ -21,7 +21,7 @@ use crate::db::codes;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
 use crate::db::report::ResultCodes;
 use crate::db::session::StoredTexts;
-use crate::http::{Outlet, Reply};
+use crate::http::{Header, Outlet, Reply};
 use crate::util::sql_cause::SqlCause;
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
@@ -283,6 +283,7 @@ pub(in crate::api) trait ResponseSink {
     fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
     fn has_begun(&self) -> bool;
     fn set_status(&mut self, status: u16);
+    fn add_header(&mut self, header: Header);
 }
 
 impl ResponseSink for Outlet<'_> {
@@ -296,6 +297,10 @@ impl ResponseSink for Outlet<'_> {
 
     fn set_status(&mut self, status: u16) {
         Outlet::set_status(self, status);
+    }
+
+    fn add_header(&mut self, header: Header) {
+        Outlet::add_header(self, header);
     }
 }
 

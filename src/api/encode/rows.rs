@@ -20,6 +20,7 @@ use super::results::{
 use super::table::ResultSetEncoder;
 use super::tag::{EtagReceiver, ResultEtag};
 use super::text::TextEncoder;
+use crate::api::sql::warnings;
 use crate::command::Statement;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
 use crate::db::running::{self, ListedWork, WorkSql};
@@ -227,6 +228,10 @@ impl<'o> JsonEncoder<'o> {
 }
 
 impl Receiver for JsonEncoder<'_> {
+    fn warn(&mut self, message: &'static str) {
+        self.outlet.add_header(warnings::announce(message));
+    }
+
     fn columns(&mut self, columns: Columns) {
         self.open();
         self.table = Some(ResultSetEncoder::new(columns, self.form));

@@ -14,6 +14,7 @@ use super::pieces;
 use super::reply::{PLAIN, SQL_FAILED};
 use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
+use crate::api::sql::warnings;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
 use crate::util::separated::{
@@ -180,6 +181,10 @@ impl<'s> TextEncoder<'s> {
 }
 
 impl Receiver for TextEncoder<'_> {
+    fn warn(&mut self, message: &'static str) {
+        self.sink.add_header(warnings::announce(message));
+    }
+
     fn columns(&mut self, columns: Columns) {
         self.width = columns.names.len();
         if self.text == TextFormat::Lines {

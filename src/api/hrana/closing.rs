@@ -7,10 +7,7 @@
 use crate::db::class::{self, StatementClass};
 use crate::db::connection::has_recursive_triggers;
 use crate::db::pragmas::{Pragma, PragmaPolicy, is_on};
-use crate::db::row_id;
-use crate::db::session::{SessionStep, SessionStepResult, StepAction, StepError};
-
-const CODE: &str = "SESSION_CLOSES";
+use crate::db::session::{SESSION_CLOSES, SessionStep, SessionStepResult, StepAction, StepError};
 
 const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \
                            so all of that transaction was rolled back: send COMMIT first; for \
@@ -60,7 +57,7 @@ pub(super) fn fail_rolled_back<'d>(
             RollbackLoss::Write => true,
         };
         if misleads && done.has_succeeded() {
-            *done = SessionStepResult::Failed(StepError::new(CODE, ROLLED_BACK));
+            *done = SessionStepResult::Failed(StepError::new(SESSION_CLOSES, ROLLED_BACK));
         }
     }
 }
@@ -95,17 +92,7 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
             "the client closes its session with this request, so the {what} would be lost before \
              any statement could use it: {way_out}"
         );
-        step.kind = StepAction::invalid(CODE, &message);
-    }
-}
-
-/// `steps` are those of the closing request, in a session that has changed no row.
-pub(super) fn refuse_lost_row_id(steps: &mut [&mut SessionStep]) {
-    if let Some(place) = row_id::find_unset(steps.iter().map(|step| &step.statement.sql[..])) {
-        let message = "last_insert_rowid() would be 0: it does not last from one request to the \
-                       next. Send it in one request or transaction with its INSERT, or use the id \
-                       in the response to that INSERT";
-        steps[place].kind = StepAction::invalid(CODE, message);
+        step.kind = StepAction::invalid(SESSION_CLOSES, &message);
     }
 }
 

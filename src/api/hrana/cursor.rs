@@ -13,6 +13,7 @@ use crate::api::encode::pieces::{self, Spill};
 use crate::api::encode::reply;
 use crate::api::encode::results::{ResponseSink, RowWithTexts};
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
+use crate::api::sql::warnings;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
 use crate::db::session::{SessionStepResult, StepError, StepOutput};
 use crate::http::Reply;
@@ -35,6 +36,9 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
                 &mut Some(&mut encoder),
             );
             all = ran.unwrap_or_else(|why| vec![SessionStepResult::Failed(step_error(why.into()))]);
+            for header in warnings::announce_all(session.context.warnings) {
+                encoder.outlet.add_header(header);
+            }
         }
         all.iter().try_for_each(|done| encoder.end_step(done))?;
         encoder.finish()

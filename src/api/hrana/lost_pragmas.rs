@@ -1,8 +1,10 @@
 //! Remembers who has lost a `PRAGMA foreign_keys=OFF` with its session.
 //!
 //! Such a pragma cannot be refused, because each tool sends it before it rebuilds a table. Nor can
-//! it hold for later sessions, which may be those of another program. So they go on with foreign
-//! keys, and a statement fails if it would run their actions. In a script, it runs without them.
+//! it hold for later sessions, which may be those of another program. They keep enforcing foreign
+//! keys, but a cascade might then delete rows that the tool means to keep. For a short time, a
+//! statement with such an action therefore fails. This list only ever causes that error: it never
+//! changes what a statement does.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

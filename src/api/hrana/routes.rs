@@ -22,10 +22,12 @@ use crate::api::guards::memory::refusal;
 use crate::api::params::Params;
 use crate::api::running::listing::tag;
 use crate::api::sql::sender::recorded_sender;
+use crate::api::sql::warnings;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::db::session::{SessionStepResult, StepError};
 use crate::db::session_step::ResultBudget;
-use crate::http::{Content, Reply};
+use crate::db::state_warning::StateWarnings;
+use crate::http::{Content, Reply, Request};
 use crate::memory::Reservation;
 use crate::node::{ClientRequestState, SessionClient};
 use crate::settings::Setting;
@@ -39,6 +41,26 @@ const KNEX_AGENT: &str = "node-fetch";
 
 const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
                           lead to an upgraded node";
+
+/// libSQL's clients cannot send a header, but they append their endpoints to the path of a URL.
+const KEYS_OFF_PREFIX: &str = "/foreign-keys-off";
+
+/// Tells the leader that [`FOREIGN_KEYS_HEADER`] stands for that prefix.
+const FROM_URL_HEADER: &str = "X-QUORLITE-FOREIGN-KEYS-FROM-URL";
+
+/// Replaces the prefix `/foreign-keys-off` with the header, which any leader understands.
+pub(in crate::api) fn move_setting_to_header(request: &mut Request<'_>) {
+    let Some(rest) = request.path.strip_prefix(KEYS_OFF_PREFIX) else { return };
+    // Some clients add a slash of their own.
+    let path = format!("/{}", rest.trim_start_matches('/'));
+    if rest.starts_with('/') && matches!(path.split('/').nth(1), Some("v1" | "v2" | "v3")) {
+        request.path = path;
+        if request.header(FOREIGN_KEYS_HEADER).is_none() {
+            request.headers.push((FOREIGN_KEYS_HEADER.to_owned(), "off".to_owned()));
+            request.headers.push((FROM_URL_HEADER.to_owned(), "true".to_owned()));
+        }
+    }
+}
 
 /// Tells a probing client that this version of the protocol exists.
 pub(in crate::api) fn probe(_: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -105,10 +127,14 @@ pub(in crate::api) fn serve(call: &mut RouteCall<'_, '_>, endpoint: HranaEndpoin
     let sent = (bytes.as_slice(), endpoint);
     let (baton, responses) =
         run_body(call, sent, &mut caller).or_else(|reply| as_results(reply, sent, &mut caller))?;
-    if endpoint == HranaEndpoint::Cursor {
-        return Ok(call.served(cursor::answer(caller, (baton, responses))));
-    }
-    Ok(call.served(answer(endpoint, baton, responses, (caller.held, caller.request_state.held))))
+    let warnings = warnings::announce_all(caller.warnings);
+    let mut reply = if endpoint == HranaEndpoint::Cursor {
+        cursor::answer(caller, (baton, responses))
+    } else {
+        answer(endpoint, baton, responses, (caller.held, caller.request_state.held))
+    };
+    reply.headers.extend(warnings);
+    Ok(call.served(reply))
 }
 
 /// Runs a body on this node. `Err` holds the final response, which may be the leader's success.
@@ -218,6 +244,9 @@ fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<Hrana
         request_state,
         may_read,
         foreign_keys,
+        keeps_sessions: request.header(FOREIGN_KEYS_HEADER).is_some()
+            && request.header(FROM_URL_HEADER).is_none(),
+        warnings: StateWarnings::default(),
         kind,
         is_knex: agent.starts_with(KNEX_AGENT),
         forwarder: forwarded::mark_of(request),

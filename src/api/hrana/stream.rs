@@ -9,14 +9,15 @@ use super::lost_pragmas::ClientKind;
 use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
-use crate::api::sql::lost_row_id;
 use crate::command::{self, Parameters};
 use crate::db::class::StatementClass;
+use crate::db::counters::CounterOrigin;
 use crate::db::running::WorkClient;
 use crate::db::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepCondition, StepError,
 };
 use crate::db::splitter::Splitter;
+use crate::db::state_warning::{StateWarning, StateWarnings};
 use crate::memory::{MemoryShortage, Reservation};
 use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
 use crate::os;
@@ -44,6 +45,10 @@ pub(super) struct HranaCaller<'a> {
     pub(super) tag: Option<u64>,
     /// Whether a new session enforces foreign keys, if the client says so.
     pub(super) foreign_keys: Option<bool>,
+    /// Whether the client keeps one session for each connection, as our own clients do. Others may
+    /// close it after any statement, so their new session may continue an earlier one.
+    pub(super) keeps_sessions: bool,
+    pub(super) warnings: StateWarnings,
     /// knex sends no ROLLBACK after a failed COMMIT, and gives up a stream after an error status.
     pub(super) is_knex: bool,
     /// The mark of the node that has forwarded the request.
@@ -114,8 +119,11 @@ impl HranaCaller<'_> {
         let run: StepRunner<'_> =
             &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
-            let session = Session::new(SessionContext::new(self.foreign_keys));
-            return self.run_requests(session, requests, run);
+            let mut context = SessionContext::new(self.foreign_keys);
+            if !self.keeps_sessions {
+                context.counter_origins = [CounterOrigin::Unknown; 2];
+            }
+            return self.run_requests(Session::new(context), requests, run);
         };
         let baton = self.accept(&baton)?;
         let nonce = baton.nonce;
@@ -234,21 +242,16 @@ impl HranaCaller<'_> {
             PreparedRequest::Steps(steps, _) => steps.as_mut_slice(),
             PreparedRequest::Autocommit | PreparedRequest::Done(_) => &mut [],
         });
-        let mut steps: Vec<_> = steps.collect();
-        // A client that names the setting in a header keeps its sessions.
-        if self.foreign_keys.is_none() {
-            if let Some(is_on) = closing::lost_foreign_keys(&steps, closes) {
-                self.api.lost_pragmas.note(&self.kind, is_on);
-            }
-            if session.context.total_changes == 0 {
-                if closes {
-                    closing::refuse_lost_row_id(&mut steps);
-                } else {
-                    // A refusal would differ from plain SQLite, which gives a new connection 0.
-                    lost_row_id::warn(steps.iter().map(|step| &step.statement.sql[..]));
-                }
+        let steps: Vec<_> = steps.collect();
+        if self.foreign_keys.is_none()
+            && let Some(is_on) = closing::lost_foreign_keys(&steps, closes)
+        {
+            self.api.lost_pragmas.note(&self.kind, is_on);
+            if !is_on {
+                self.warnings.add(StateWarning::UnusedKeysOff);
             }
         }
+        session.context.has_unused_state = false;
         if closes {
             losses.extend(steps.iter().map(|step| RollbackLoss::of(step)));
             closing::refuse_lost_state(steps, count == 2);
@@ -311,7 +314,11 @@ impl HranaCaller<'_> {
         session.work.begin_request(WorkClient { user, tag, is_verified: true, is_node: false });
         let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
+        self.warnings.add_all(std::mem::take(&mut session.context.warnings));
         if closes {
+            if session.context.has_unused_state && !self.keeps_sessions {
+                self.warnings.add(StateWarning::UnusedState);
+            }
             session.close(&self.api.node, &mut self.request_state, wait_max);
             return Ok((None, responses));
         }

@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::io::{BufReader, Read};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -15,10 +16,12 @@ use crate::api::encode::reply::status_of;
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
 use crate::api::running::owner::work_client;
+use crate::api::sql::warnings;
 use crate::auth::{Needed, Permission, Users};
 use crate::command::sender::{SENDER_HEADER, WriteSender, split_sender};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
+use crate::db::report::RequestReport;
 use crate::db::running::{QUEUED, WorkKind};
 use crate::http::{Content, Method, Reply};
 use crate::node::past_terms;
@@ -63,8 +66,8 @@ type BatchWriteResult = Result<Vec<FailedStatement>, BatchWriteError>;
 
 /// Writes batches.
 pub(super) struct BatchSender {
-    pub(super) remote: std::sync::Arc<LeaderClient>,
-    pub(super) users: std::sync::Arc<Users>,
+    pub(super) remote: Arc<LeaderClient>,
+    pub(super) users: Arc<Users>,
     pub(super) apply_timeout: Duration,
     pub(super) is_transaction: bool,
     /// This box's limit for a statement. A remote leader applies its own.
@@ -101,10 +104,17 @@ impl BatchSender {
         }
         let work = node.running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);
-        let options = WriteOptions { is_queued: true, ..WriteOptions::default() };
+        let report = Arc::new(RequestReport::new(false, true));
+        let options = WriteOptions {
+            is_queued: true,
+            report: Some(Arc::clone(&report)),
+            ..WriteOptions::default()
+        };
         let answer = stats::timed_write(|| {
             node.execute_by(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
         });
+        // The clients of the batch have their responses, so only the log can warn.
+        warnings::announce_all(report.state().warnings);
         work.finish().map_err(|why| BatchWriteError::Lost(status_of(ErrorCode::Killed), why))?;
         let answer = answer.map_err(|error| match error {
             ProposeError::OutcomeUnknown(why) => {

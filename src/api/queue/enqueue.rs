@@ -15,9 +15,9 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
+use crate::api::sql::foreign_keys;
 use crate::api::sql::sender::sender_mark;
 use crate::api::sql::statements::check_legacy;
-use crate::api::sql::{foreign_keys, lost_row_id};
 use crate::command::BadBody;
 use crate::db::query_log;
 use crate::node::past_terms;
@@ -122,10 +122,9 @@ fn put(
     let credentials = call.request.header("Authorization").map(str::to_owned);
     stats::add(Stat::QueuedWaits, call.has(QueryFlag::Wait).into());
     let (waiter, result) = call.has(QueryFlag::Wait).then(|| bounded(1)).unzip();
-    let turns_keys_off = !call.api.settings.queue.transaction
-        && foreign_keys::ends_with_keys_off(&submission.statements)
-        && call.node.has_foreign_keys();
-    let warning = lost_row_id::warn(submission.statements.iter().map(|it| &it.sql[..]));
+    let new_foreign_keys = foreign_keys::last_setting(&submission.statements).filter(|is_on| {
+        !call.api.settings.queue.transaction && *is_on != call.node.has_foreign_keys()
+    });
     let is_alone = must_be_alone(&submission.statements);
     let (unwritten, number) =
         (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
@@ -170,7 +169,7 @@ fn put(
         ..ResponseEnvelope::default()
     };
     let mut reply = reply::bytes(results::encode(&[], envelope, form));
-    reply.headers.extend(turns_keys_off.then(foreign_keys::warn).into_iter().chain(warning));
+    reply.headers.extend(new_foreign_keys.map(foreign_keys::warn));
     Ok(match unwritten {
         Some(unwritten) => form.failed(unwritten.mark(reply)),
         None => reply,

@@ -1,4 +1,4 @@
-//! Says when a request turns the cluster's foreign keys off, as the first line of a dump does.
+//! Warns when a request changes the cluster's foreign keys, as the first line of a dump does.
 //!
 //! rqlite's clients rely on that effect, and some refuse an unknown field in a response. So the
 //! warning is a header and a line in the log.
@@ -9,13 +9,15 @@ use crate::db::report::RequestFacts;
 use crate::db::scan::contains;
 use crate::db::splitter::Splitter;
 use crate::http::Header;
-use crate::util::error_code::{FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, WARNING_HEADER};
+use crate::util::error_code::{
+    FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, KEYS_TURNED_ON, WARNING_HEADER,
+};
 
 /// The headers for a request that has run. `shows_setting` is the parameter `codes`.
 pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> {
     let mut headers = Vec::new();
-    if facts.had_foreign_keys && !facts.has_foreign_keys {
-        headers.push(warn());
+    if facts.had_foreign_keys != facts.has_foreign_keys {
+        headers.push(warn(facts.has_foreign_keys));
     }
     if shows_setting {
         let setting = if facts.has_foreign_keys { "on" } else { "off" };
@@ -24,20 +26,28 @@ pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> 
     headers
 }
 
-/// Whether the last such pragma is OFF. A queued request is answered before it runs.
-pub(in crate::api) fn ends_with_keys_off(statements: &[Statement]) -> bool {
+/// The value of the last such pragma. A queued request is answered before it runs.
+pub(in crate::api) fn last_setting(statements: &[Statement]) -> Option<bool> {
     let texts = statements.iter().filter(|it| contains(&it.sql, "foreign_keys"));
-    let mut classes = texts.flat_map(|it| Splitter::pieces(&it.sql)).map(StatementClass::of);
-    classes.rfind(|class| matches!(class, StatementClass::ForeignKeys(_)))
-        == Some(StatementClass::ForeignKeys(false))
+    let classes = texts.flat_map(|text| Splitter::pieces(&text.sql)).map(StatementClass::of);
+    classes.rev().find_map(|class| match class {
+        StatementClass::ForeignKeys(is_on) => Some(is_on),
+        _ => None,
+    })
 }
 
-/// Logs the warning, and returns its header.
-pub(in crate::api) fn warn() -> Header {
-    let warning = format!(
-        "{KEYS_TURNED_OFF} for the whole cluster, until a request has PRAGMA foreign_keys=ON. Send \
-         a dump to /db/load, where that pragma ends with the text"
-    );
+/// Logs the warning for a new setting, and returns its header.
+pub(in crate::api) fn warn(is_on: bool) -> Header {
+    let warning = if is_on {
+        format!(
+            "{KEYS_TURNED_ON} for the whole cluster, until a request has PRAGMA foreign_keys=OFF"
+        )
+    } else {
+        format!(
+            "{KEYS_TURNED_OFF} for the whole cluster, until a request has PRAGMA foreign_keys=ON. \
+             Send a dump to /db/load, where that pragma ends with the text"
+        )
+    };
     log::warn!("{warning}");
     (WARNING_HEADER, warning.into())
 }

@@ -3,7 +3,7 @@
 pub(super) mod analyze;
 pub(super) mod foreign_keys;
 pub(super) mod keys;
-pub(super) mod lost_row_id;
 pub(super) mod sender;
 pub(super) mod statements;
+pub(super) mod warnings;
 pub(super) mod watch;

@@ -16,13 +16,17 @@ const CLIENT_AGENT: &str = "quorlite/";
 /// Senders that a node remembers. A script reverts within moments of its failed write.
 const RECENT_MAX: usize = 128;
 
+/// Whether the request comes from the program `quorlite`.
+pub(super) fn is_own_client(call: &RouteCall<'_, '_>) -> bool {
+    call.request.header("User-Agent").is_some_and(|agent| agent.starts_with(CLIENT_AGENT))
+}
+
 /// What the log keeps with a write of `user`.
 pub(in crate::api) fn recorded_sender(
     call: &RouteCall<'_, '_>,
     user: Option<String>,
 ) -> Option<WriteSender> {
-    let is_client =
-        call.request.header("User-Agent").is_some_and(|it| it.starts_with(CLIENT_AGENT));
+    let is_client = is_own_client(call);
     let (name, marks) = (user.or(is_client.then(String::new)), marks(call).map(str::to_owned));
     if let Some(mark) = marks.as_ref().filter(|it| !it.contains(',')) {
         let mut recent = os::lock(&call.api.recent_senders);

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::sender::{recorded_sender, writing_user};
-use super::{foreign_keys, keys, lost_row_id};
+use super::sender::{is_own_client, recorded_sender, writing_user};
+use super::{foreign_keys, keys, warnings};
 use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
@@ -164,7 +164,6 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     if mode.level == Level::None && !call.node.is_leader() {
         call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
     }
-    let warning = lost_row_id::warn(statements.iter().map(|statement| &statement.sql[..]));
     let limits = call.api.limits();
     let batch = Batch {
         statements,
@@ -184,7 +183,10 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
-    let report = Arc::new(RequestReport::new(call.has(QueryFlag::KeepForeignKeys)));
+    // Each call of our own client is a new connection, as each call of `sqlite3` is.
+    let shares_counters = !is_own_client(call);
+    let report =
+        Arc::new(RequestReport::new(call.has(QueryFlag::KeepForeignKeys), shares_counters));
     let terms = WriteOptions {
         begin_by,
         client: Some((mode.started, call.gone())),
@@ -201,7 +203,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     };
     let answered = |answer| {
         let mut reply = results(call, answer, report.take(), held, mode);
-        reply.headers.extend(warning);
+        reply.headers.extend(warnings::announce_all(report.state().warnings));
         reply
     };
     Ok(

@@ -20,7 +20,7 @@ use crate::api::guards::memory::{FORWARD_BYTES, refusal};
 use crate::api::params::{QueryFlag, RequestOrigin};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Needed, Permission};
-use crate::http::{Method, Reply};
+use crate::http::{Header, Method, Reply};
 use crate::node::{Level, ReadError};
 use crate::{memory, os};
 
@@ -157,7 +157,7 @@ fn run_once(
     };
     let (mut whole, mut tag) = (BufferedResponse::default(), ResultEtag::default());
     let ran = job.run(|| responder.run(&mut whole, Some(&mut tag), drop));
-    let BufferedResponse { mut bytes, status, refused } = whole;
+    let BufferedResponse { mut bytes, status, headers, refused } = whole;
     refused.map_or(Ok(()), Err)?;
     bytes.extend(ran.map_err(|why| reply::text(status.unwrap_or(SQL_FAILED), &why.to_string()))?);
     let (status, tag) = (status.unwrap_or(200), tag.finish());
@@ -167,6 +167,7 @@ fn run_once(
         let reply = reply::stream(Some(bytes.len() as u64), Box::new(Cursor::new(bytes)));
         reply::holding(mode.form.labelled(Reply { status, ..reply }), job)
     };
+    reply.headers.extend(headers);
     if status == 200 {
         reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
         let ago = call.node.locks_replaced_ago().map(|ago| ago.as_millis().to_string());
@@ -180,6 +181,7 @@ fn run_once(
 struct BufferedResponse {
     bytes: Vec<u8>,
     status: Option<u16>,
+    headers: Vec<Header>,
     /// The response instead of one that does not fit.
     refused: Option<Reply>,
 }
@@ -197,6 +199,12 @@ impl ResponseSink for BufferedResponse {
         };
         self.refused = Some(refused);
         Err(io::ErrorKind::OutOfMemory.into())
+    }
+
+    fn add_header(&mut self, header: Header) {
+        if !self.headers.contains(&header) {
+            self.headers.push(header);
+        }
     }
 
     fn has_begun(&self) -> bool {

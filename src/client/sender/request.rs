@@ -16,7 +16,9 @@ use crate::client::spool::Spool;
 use crate::client::terminal;
 use crate::db::class::StatementClass;
 use crate::util::advice::advice;
-use crate::util::error_code::{FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, WARNING_HEADER};
+use crate::util::error_code::{
+    FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, KEYS_TURNED_ON, WARNING_HEADER,
+};
 
 const UNAUTHORISED: u16 = 401;
 
@@ -184,12 +186,19 @@ fn needs_foreign_keys(statement: &InputStatement) -> bool {
         || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
 }
 
-/// Prints the server's warnings. For foreign keys, it also prints how to turn them on again.
+/// Prints the server's warnings. For foreign keys, it also prints how to undo the change.
 fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
     let mut has_turned_keys_off = false;
     for warning in response.all_of(WARNING_HEADER) {
         if warning.starts_with(KEYS_TURNED_OFF) {
             has_turned_keys_off = true;
+        } else if warning.starts_with(KEYS_TURNED_ON) {
+            let command = advice!("quorlite execute 'PRAGMA foreign_keys=OFF'");
+            terminal::print_error(format_args!(
+                "PRAGMA foreign_keys=ON has turned foreign keys on for all clients of the \
+                 cluster. To turn them off again, run: {}",
+                session.client.settings().aim(command)
+            ));
         } else {
             terminal::print_error(warning);
         }

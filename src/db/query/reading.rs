@@ -13,13 +13,13 @@ use super::cancellation::QueryCancellation;
 use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use crate::command::Statement;
 use crate::db::run::authorizer::{Authorizer, ConnectionMode};
-use crate::db::run::counters::ChangeCounters;
+use crate::db::run::counters::{ChangeCounters, CounterOrigin, CounterOrigins};
 use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::query_log::StatementTimer;
-use crate::db::run::raw;
 use crate::db::run::rows::{FetchedRow, RowSink, SinkError};
+use crate::db::run::state_warning::StateWarning;
 use crate::db::run::statement_cache::CachingConnection;
 use crate::{memory, os};
 
@@ -60,6 +60,7 @@ impl Reading {
         receiver: &mut dyn Receiver,
     ) -> Result<(), ReadError> {
         let reader = self.pooled.reader();
+        reader.counters.set_origins([CounterOrigin::Unset; 2]);
         reader.run_queries(&self.gone, options, || {
             for statement in statements {
                 let _timer = StatementTimer::start(statement);
@@ -71,9 +72,15 @@ impl Reading {
                 if matches!(outcome.result, StatementResult::Failed(_)) {
                     receiver.result_code(reader.authorizer.take_code());
                 }
+                for message in reader.counters.take_warnings().messages() {
+                    receiver.warn(message);
+                }
                 if receiver.end(outcome) && !send_buffered(receiver, &reader.cancel) {
                     return Err(reader.cancel.interrupted().err().unwrap_or(ReadError::Gone));
                 }
+            }
+            if reader.authorizer.has_unused_state.take() {
+                receiver.warn(StateWarning::UnusedState.message());
             }
             Ok(())
         })
@@ -122,6 +129,7 @@ impl ReadConnection {
             uncommitted: None,
             connection: &self.connection,
             authorizer: &self.authorizer,
+            counters: &self.counters,
             access: ConnectionMode::Read,
             rows: RowsOf::All,
             is_enclosed: false,
@@ -165,8 +173,7 @@ impl ReadConnection {
     /// Resets the connection for reuse. Returns false if it must be closed.
     pub(super) fn reset(&self) -> bool {
         self.cancel.set_idle();
-        raw::set_last_insert_rowid(&self.connection, 0);
-        raw::set_changes(&self.connection, 0);
+        self.counters.start(&self.connection, CounterOrigins::default());
         // A refusal may have left the schema half read.
         !self.authorizer.session_state.get()
             && memory::shortage().is_none()

@@ -82,9 +82,9 @@ impl SessionReader {
         reader.authorizer.pragma_ignored.take();
         let done = if let Some(receiver) = stream {
             let mut sink = StreamingSink::new(*receiver, &reader.cancel, results.read_bytes_max);
-            run.perform(step, context, &reader.counters, results, Some(&mut sink))
+            run.perform(step, context, results, Some(&mut sink))
         } else {
-            run.perform(step, context, &reader.counters, results, None)
+            run.perform(step, context, results, None)
         };
         reader.authorizer.allows_transactions.set(false);
         let is_write = match &done {

@@ -15,6 +15,7 @@ use rusqlite::{Connection, Result};
 use super::codes;
 use super::denial::AuthorizerDenial;
 use super::schema::{self, SchemaSummary};
+use super::state_warning::{changes_later_writes, leaves_state_unused};
 use super::statement_cache::CachingConnection;
 use crate::db::check;
 use crate::db::legacy::rules;
@@ -115,6 +116,9 @@ pub(in crate::db) struct Authorizer {
     /// Whether the connection has a temporary object or setting that must not outlive the request.
     /// It is then replaced when the request ends.
     pub(in crate::db) session_state: SharedFlag,
+    /// Whether such an object or setting is newer than the last statement that could have used it.
+    /// SQLite recompiles cached statements after either, so the authorizer sees each later write.
+    pub(in crate::db) has_unused_state: SharedFlag,
     /// Whether foreign keys may have been deferred.
     pub(in crate::db) deferred: SharedFlag,
     /// Whether a query has set a pragma that can affect a write.
@@ -317,6 +321,9 @@ impl Authorizer {
                 | A::Delete { table_name: "sqlite_master" }
         );
         self.schema_changed.set_if(changes_schema);
+        if let Some(is_unused) = leaves_state_unused(context) {
+            self.has_unused_state.set(is_unused);
+        }
         let changed = match context.action {
             A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. }
                 if context.database_name == Some("main") =>
@@ -460,6 +467,7 @@ impl Authorizer {
             (PragmaPolicy::PerRequest | PragmaPolicy::AffectsRows, ..) => {
                 self.pragma_affects_writes.set(true);
                 self.session_state.set(true);
+                self.has_unused_state.set_if(changes_later_writes(name, used, value));
                 Ok(Allow)
             }
             (PragmaPolicy::Layout, ConnectionMode::Write, Some(value)) => {

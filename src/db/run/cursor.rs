@@ -13,7 +13,7 @@ impl Executor<'_> {
     pub(super) fn step(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        class: StatementClass,
+        (sql, class): (&str, StatementClass),
         sink: &mut dyn RowSink,
     ) -> Result<StatementResult<()>, ExecError> {
         let reads = compiled.readonly();
@@ -21,6 +21,10 @@ impl Executor<'_> {
         let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
         let row_id_before = self.connection.last_insert_rowid();
         let (mut is_begun, mut sink_error) = (false, None);
+        if class == StatementClass::Query {
+            self.authorizer.has_unused_state.set(false);
+        }
+        let watch = self.counters.watch(self.connection, (sql, class), !reads);
         let mut cursor = compiled.raw_query();
         loop {
             let row = match cursor.next() {
@@ -51,6 +55,7 @@ impl Executor<'_> {
             }
         }
         drop(cursor);
+        drop(watch);
         if !counts && !reads && self.authorizer.is_legacy() {
             // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
             raw::set_last_insert_rowid(self.connection, row_id_before);

@@ -11,6 +11,7 @@ use rusqlite::{Error, StatementStatus, ffi};
 use super::authorizer::{Authorizer, CompileEvent, ConnectionMode};
 use super::bind::{BindError, Bindings, check_names};
 use super::connection::without_foreign_keys;
+use super::counters::ChangeCounters;
 use super::denial::AuthorizerDenial;
 use super::effects::{FinishedStatement, RequestEffects};
 use super::fail_clause::FailedWrite;
@@ -92,6 +93,7 @@ impl RowCounts {
 pub(in crate::db) struct Executor<'c> {
     pub(in crate::db) connection: &'c CachingConnection,
     pub(in crate::db) authorizer: &'c Authorizer,
+    pub(in crate::db) counters: &'c ChangeCounters,
     pub(in crate::db) access: ConnectionMode,
     pub(in crate::db) rows: RowsOf,
     /// Whether the SQL runs inside a server-owned transaction that must stay open.
@@ -328,7 +330,7 @@ impl Executor<'_> {
         compiled.reset_status(StatementStatus::VmStep);
         let (total, runs_alone) =
             (self.connection.total_changes(), self.connection.is_autocommit());
-        let result = self.run_checked(sql, || self.step(compiled, class, sink));
+        let result = self.run_checked(sql, || self.step(compiled, (sql, class), sink));
         // The total includes the rows of triggers.
         let has_counted = self.connection.total_changes() != total;
         if result.is_ok() {

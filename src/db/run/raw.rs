@@ -149,12 +149,15 @@ pub(in crate::db) fn forbid_auto_vacuum(connection: &Connection) {
     unsafe { ffi::sqlite3_autovacuum_pages(connection.handle(), Some(no_pages), null_mut(), None) };
 }
 
-/// Returns the built-in `changes()` and `total_changes()`, even inside a trigger.
-pub(super) fn changes(context: &Context<'_>) -> Result<(u64, u64)> {
+/// Reads a counter of the connection that is calling an SQL function.
+pub(super) fn read_counter<T>(
+    context: &Context<'_>,
+    read: impl FnOnce(&Connection) -> T,
+) -> Result<T> {
     // SAFETY: the reference is dropped before this returns, so it does not outlive the function
     // call that SQLite is making; it is only read from.
     let connection = unsafe { context.get_connection()? };
-    Ok((connection.changes(), connection.total_changes()))
+    Ok(read(&connection))
 }
 
 /// Formats a number as SQLite does.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io;
 use std::time::Instant;
 
-use super::counters::{ChangeCounters, SessionTotals};
+use super::counters::{CounterOrigins, SessionTotals};
 use super::execute::{ExecError, Executor, RowCounts};
 use super::outcome::{Columns, Rows};
 use super::query_log::StatementTimer;
@@ -13,8 +13,8 @@ use super::rows::{FetchedRow, RowBuffer, RowSink, SinkError};
 use super::{compile, raw};
 use crate::command::Statement;
 use crate::db::session::{
-    SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
-    StepOutput, StoredTexts,
+    SESSION_CLOSES, SessionContext, SessionStep, SessionStepResult, StatementDescription,
+    StepAction, StepError, StepOutput, StoredTexts,
 };
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::pragmas;
@@ -52,7 +52,6 @@ impl Executor<'_> {
         &self,
         step: &SessionStep,
         context: &mut SessionContext,
-        counters: &ChangeCounters,
         results: &mut ResultBudget,
         stream: Option<&mut dyn RowSink>,
     ) -> Result<SessionStepResult, ExecError> {
@@ -64,10 +63,15 @@ impl Executor<'_> {
             }
             StepAction::RunInserts => unreachable!("the writer makes a step of each INSERT"),
             StepAction::Run(_) => {
-                self.run_step(step, context, counters, results, stream).map(SessionStepResult::Ran)
+                self.run_step(step, context, results, stream).map(SessionStepResult::Ran)
             }
         };
+        let has_refused = self.counters.has_refused();
+        self.counters.set_origins(CounterOrigins::default());
         match done {
+            Err(ExecError::Failed(message)) if has_refused => {
+                Ok(SessionStepResult::Failed(StepError::new(SESSION_CLOSES, &message)))
+            }
             Err(ExecError::Failed(message)) => Ok(SessionStepResult::Failed(StepError::of_sqlite(
                 self.authorizer.take_code(),
                 message,
@@ -80,7 +84,6 @@ impl Executor<'_> {
         &self,
         step: &SessionStep,
         context: &mut SessionContext,
-        counters: &ChangeCounters,
         results: &mut ResultBudget,
         stream: Option<&mut dyn RowSink>,
     ) -> Result<StepOutput, ExecError> {
@@ -97,7 +100,7 @@ impl Executor<'_> {
             bytes_max,
         };
         let into: &mut dyn RowSink = if let Some(stream) = stream { stream } else { &mut sink };
-        let rows_changed = self.with_counters(class, context, counters, &mut |run| {
+        let rows_changed = self.with_counters(class, context, &mut |run| {
             run.execute_into(&step.statement, into).map(drop)
         })?;
         results.bytes = sink.buffer.bytes;
@@ -120,10 +123,12 @@ impl Executor<'_> {
         &self,
         class: StatementClass,
         context: &mut SessionContext,
-        counters: &ChangeCounters,
         work: &mut dyn FnMut(&Executor<'_>) -> Result<(), ExecError>,
     ) -> Result<u64, ExecError> {
-        let (connection, total_before) = (self.connection, self.connection.total_changes());
+        let Self { connection, counters, .. } = *self;
+        let total_before = connection.total_changes();
+        counters.set_origins(context.counter_origins);
+        self.authorizer.has_unused_state.set(context.has_unused_state);
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let SessionContext { changes, total_changes, .. } = *context;
         raw::set_changes(connection, changes);
@@ -132,6 +137,8 @@ impl Executor<'_> {
         let counts = Cell::new(RowCounts::NONE);
         let result = work(&Executor { counts: &counts, ..*self });
         counters.set_session_totals(None);
+        context.warnings.add_all(counters.take_warnings());
+        context.has_unused_state = self.authorizer.has_unused_state.take();
         context.pragmas.extend(self.authorizer.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();
@@ -140,6 +147,7 @@ impl Executor<'_> {
         if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
             context.total_changes = total_changes.saturating_add(added);
+            context.counter_origins = counters.origins();
             context.changes = connection.changes();
             context.last_insert_id = connection.last_insert_rowid();
         }

@@ -11,7 +11,6 @@ pub(crate) mod pragmas;
 pub(crate) mod queries;
 pub(super) mod redefinition;
 pub(super) mod row;
-pub(crate) mod row_id;
 pub mod scan;
 pub mod splitter;
 pub(crate) mod statement;

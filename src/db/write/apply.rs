@@ -16,13 +16,13 @@ use super::size_limit::SizeLimit;
 use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::ConnectionMode;
 use crate::db::run::connection::{WriteConnection, WriterSettings};
+use crate::db::run::counters::CounterOrigins;
 use crate::db::run::effects::RequestEffects;
 use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::query_log::StatementTimer;
-use crate::db::run::raw;
 use crate::db::run::rows::RowBuffer;
 use crate::db::run::schema::{self, SchemaSize};
 use crate::db::run::uncommitted::UncommittedWrites;
@@ -199,16 +199,22 @@ impl Applier {
         self.writer.authorizer.as_trusted(|| work(&self.writer.connection))
     }
 
-    pub(super) fn run_alone(&mut self, task: &Task<'_>) -> Result<CommittedGroup, Fault> {
+    pub(super) fn run_alone(
+        &mut self,
+        task: &Task<'_>,
+        report: Option<&RequestReport>,
+    ) -> Result<CommittedGroup, Fault> {
         self.limit_growth(task.stamp)?;
         self.start(task.stamp);
         self.reset_changes()?;
+        self.inherit_state(report);
         let result = if task.batch.transaction {
             self.run_atomically(task.batch)
         } else {
             self.run_separately(task.batch)
         };
         let is_bulk = self.is_bulk();
+        self.report_state(report);
         self.rollback()?;
         // An ALTER or a CREATE INDEX that has failed may have changed the planner's row counts.
         if result.iter().flatten().any(has_failed) {
@@ -301,6 +307,7 @@ impl Applier {
         Executor {
             connection: &self.writer.connection,
             authorizer: &self.writer.authorizer,
+            counters: &self.writer.counters,
             access: ConnectionMode::Write,
             rows,
             is_enclosed,
@@ -324,8 +331,7 @@ impl Applier {
         self.effects.borrow_mut().start();
         self.writer.vfs.set_time(stamp.unix_milliseconds);
         self.writer.generator.seed(stamp.seed);
-        self.writer.counters.start(&self.writer.connection);
-        raw::set_last_insert_rowid(&self.writer.connection, 0);
+        self.writer.counters.start(&self.writer.connection, CounterOrigins::default());
     }
 
     /// Resets `changes()` to 0.

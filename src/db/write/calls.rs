@@ -281,10 +281,9 @@ impl Applier {
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
         // A statement that cannot be compiled gets its own error below.
-        let has_unwanted_actions = called.context.forbids_key_actions(class)
-            && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true);
-        // A tool gets the setting that it has lost. Python's `executescript` would hide a refusal.
-        if has_unwanted_actions && !step.is_of_tool() {
+        if called.context.forbids_key_actions(class)
+            && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true)
+        {
             return Ok(SessionStepResult::Failed(StepError::unexpected_key_action()));
         }
         let run = Executor {
@@ -295,8 +294,8 @@ impl Applier {
             ..self.executor(RowsOf::All, false)
         };
         let CallResult { context, results, .. } = called;
-        let spares_keys = has_unwanted_actions || context.suspends_foreign_keys(class);
-        let mut perform = || run.perform(step, context, &self.writer.counters, results, None);
+        let spares_keys = context.suspends_foreign_keys(class);
+        let mut perform = || run.perform(step, context, results, None);
         let done = if spares_keys {
             without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?
         } else {

@@ -46,11 +46,10 @@ impl Applier {
                 running::write_for(requests[0].work());
                 return match requests[0] {
                     DraftRequest::Batch(task, report, _) => {
-                        self.reporting(report, |it| it.run_alone(&task))
+                        self.reporting(report, |applier| applier.run_alone(&task, report))
                     }
-                    DraftRequest::Keyed(task, key, table, report, _) => {
-                        self.reporting(report, |it| it.run_once(&task, key, table))
-                    }
+                    DraftRequest::Keyed(task, key, table, report, _) => self
+                        .reporting(report, |applier| applier.run_once(&task, key, table, report)),
                     DraftRequest::Call(stamp, call, _) => self.call(call, stamp),
                 };
             }
@@ -123,8 +122,12 @@ impl Applier {
                 _ => INSTRUCTIONS_MAX,
             };
             let outcomes = match *request {
-                DraftRequest::Batch(Task { batch, .. }, ..) => {
-                    self.shared_batch(batch, limit(batch.instructions_max), position == 0)?
+                DraftRequest::Batch(Task { batch, .. }, report, _) => {
+                    self.inherit_state(report);
+                    let outcomes =
+                        self.shared_batch(batch, limit(batch.instructions_max), position == 0)?;
+                    self.report_state(report);
+                    outcomes
                 }
                 DraftRequest::Keyed(..) => None,
                 DraftRequest::Call(_, call, _) => {
@@ -168,6 +171,6 @@ impl Applier {
                 Ok(_) | Err(_) => return Ok(None),
             }
         }
-        Ok((!self.writer.counters.were_changes_asked()).then_some(outcomes))
+        Ok(Some(outcomes))
     }
 }

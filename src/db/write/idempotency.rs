@@ -12,6 +12,7 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Applied, Applier, CommittedGroup, Task};
+use super::report::RequestReport;
 use crate::command::Value;
 use crate::db::keys::{self, gathering};
 use crate::db::run::fault::{self, Fault, FaultKind};
@@ -112,6 +113,7 @@ impl Applier {
         task: &Task<'_>,
         key: &IdempotencyKey,
         table: &'static str,
+        report: Option<&RequestReport>,
     ) -> Result<CommittedGroup, Fault> {
         let now = task.stamp.unix_milliseconds / 1000;
         self.start(task.stamp);
@@ -127,7 +129,7 @@ impl Applier {
                 ..CommittedGroup::default()
             });
         }
-        let committed = self.run_alone(task)?;
+        let committed = self.run_alone(task, report)?;
         let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
         let skip_reason = match encode(outcomes) {
             Some(answer) => self.store_key(key, table, now, &answer)?,

@@ -83,10 +83,9 @@ impl Applier {
             ..self.executor(RowsOf::All, false)
         };
         let ahead = &text.as_bytes()[..text.len().min(AHEAD_BYTES_MAX)];
-        let ran =
-            run.with_counters(StatementClass::Insert, context, &self.writer.counters, &mut |run| {
-                run.rows_like(done, ahead, &mut inserted)
-            });
+        let ran = run.with_counters(StatementClass::Insert, context, &mut |run| {
+            run.rows_like(done, ahead, &mut inserted)
+        });
         let count = inserted.counts.len() + usize::from(ran.is_err());
         if let Some(summary) = &mut self.session.summary {
             summary.note_like(&done.sql, count);

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use crate::db::run::counters::{CounterOrigin, CounterOrigins, CounterValues};
+use crate::db::run::state_warning::StateWarnings;
 use crate::os;
 
 /// SQLite's extended result code of each failed statement, by its position in the request.
@@ -14,6 +16,18 @@ pub(crate) struct RequestReport {
     /// Whether the request's `PRAGMA foreign_keys=OFF` ends with it.
     pub(super) keeps_foreign_keys: bool,
     pub(super) facts: Mutex<Option<RequestFacts>>,
+    /// Whether the request inherits the counters of the previous one, and passes on its own.
+    pub(crate) shares_counters: bool,
+    pub(super) state: Mutex<RequestState>,
+}
+
+/// The connection state of one request. The writer may run the request several times, and each
+/// attempt overwrites the results of the last.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RequestState {
+    pub(super) counters_before: CounterOrigins,
+    pub(crate) counters_after: CounterValues,
+    pub(crate) warnings: StateWarnings,
 }
 
 #[derive(Debug)]
@@ -26,8 +40,18 @@ pub(crate) struct RequestFacts {
 }
 
 impl RequestReport {
-    pub(crate) fn new(keeps_foreign_keys: bool) -> Self {
-        Self { keeps_foreign_keys, facts: Mutex::default() }
+    pub(crate) fn new(keeps_foreign_keys: bool, shares_counters: bool) -> Self {
+        let counters_before = [CounterOrigin::Unset; 2];
+        let state = Mutex::new(RequestState { counters_before, ..RequestState::default() });
+        Self { keeps_foreign_keys, facts: Mutex::default(), shares_counters, state }
+    }
+
+    pub(crate) fn inherit_counters(&self, origins: CounterOrigins) {
+        os::lock(&self.state).counters_before = origins;
+    }
+
+    pub(crate) fn state(&self) -> RequestState {
+        *os::lock(&self.state)
     }
 
     /// Only a request that has run alone has facts. Each one with an error or a pragma does so.

@@ -21,7 +21,7 @@ use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::literals::InsertedRows;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::query_log::StatementTimer;
-use crate::db::run::{authorizer, raw, schema};
+use crate::db::run::{authorizer, schema};
 use crate::db::running;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
@@ -96,9 +96,6 @@ impl Applier {
         self.start(stamp);
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
         let is_legacy = self.writer.authorizer.is_legacy();
-        if !is_legacy {
-            raw::set_changes(&self.writer.connection, 0);
-        }
         statements.is_legacy = is_legacy;
         let (mut begun, mut is_open) = (false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };

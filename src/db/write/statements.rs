@@ -7,9 +7,12 @@ use rusqlite::ffi;
 use super::apply::{Applier, CommittedGroup, has_failed};
 use super::report::{RequestFacts, RequestReport};
 use crate::command::Batch;
+use crate::db::run::connection::WriteConnection;
+use crate::db::run::counters::CounterOrigins;
 use crate::db::run::execute::ExecError;
 use crate::db::run::fault::{self, Fault};
 use crate::db::run::outcome::{Outcome, StatementResult};
+use crate::db::run::state_warning::StateWarning;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
 use crate::os;
 
@@ -43,6 +46,26 @@ impl Applier {
         let facts = RequestFacts { codes, had_foreign_keys, has_foreign_keys: self.foreign_keys };
         *os::lock(&report.facts) = Some(facts);
         Ok(committed)
+    }
+
+    /// Gives a request that is about to run the counters of the previous one.
+    pub(super) fn inherit_state(&self, report: Option<&RequestReport>) {
+        if let Some(report) = report {
+            self.writer.counters.set_origins(report.state().counters_before);
+        }
+    }
+
+    /// Reports the connection state with which a request has ended.
+    pub(super) fn report_state(&self, report: Option<&RequestReport>) {
+        let WriteConnection { connection, counters, authorizer, .. } = &self.writer;
+        let Some(report) = report else { return };
+        let mut state = os::lock(&report.state);
+        state.counters_after = counters.own_values(connection);
+        state.warnings = counters.take_warnings();
+        if authorizer.has_unused_state.take() {
+            state.warnings.add(StateWarning::UnusedState);
+        }
+        counters.set_origins(CounterOrigins::default());
     }
 
     /// Runs the statement at this position, and keeps the code of its error.

@@ -20,6 +20,7 @@ mod rebuild;
 mod repair;
 pub(super) mod routes;
 mod sessions;
+pub(super) mod shared_counters;
 mod status;
 pub(super) mod writes;
 
@@ -59,6 +60,7 @@ pub(super) struct HandleInner {
     pub(super) shared: Arc<SharedState>,
     pub(super) readers: Arc<Readers>,
     pub(super) sessions: Arc<Sessions>,
+    pub(super) counters: shared_counters::SharedCounters,
     pub(super) backups: BackupTracker,
     pub(super) loads: UploadStore,
     pub(super) log: Reader,

@@ -100,7 +100,17 @@ impl Handle {
             self.begin_cluster_state::<()>(options).ok();
         }
         let _under_way = Arc::clone(&self.inner.shared.writes);
-        self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, options))
+        let sharing = options.report.as_ref().filter(|report| report.shares_counters);
+        let term = self.term();
+        if let Some(report) = sharing {
+            report.inherit_counters(self.inner.counters.origins(term));
+        }
+        let answer =
+            self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, options))?;
+        if let Some(report) = sharing {
+            self.inner.counters.store(term, report.state().counters_after);
+        }
+        Ok(answer)
     }
 
     pub(super) fn open_reserve_if_short(&self) -> Result<(), ProposeError> {

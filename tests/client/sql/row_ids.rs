@@ -1,11 +1,11 @@
-//! A write that asks for the row id of an earlier request runs, with a warning.
+//! Each call of the client is a new connection. It warns when a write relies on an earlier one.
 
 use crate::client::program::quorlite;
 use crate::support::server::Options;
 
 const PARENT: &str = "INSERT INTO t VALUES('parent')";
 const CHILD: &str = "INSERT INTO t VALUES(last_insert_rowid())";
-const WARNING: &str = "calls last_insert_rowid() before the first INSERT of its request";
+const WARNING: &str = "last_insert_rowid() or changes() has returned 0";
 
 #[test]
 fn each_such_write_is_warned_of_and_the_log_is_not_flooded() {
@@ -16,15 +16,19 @@ fn each_such_write_is_warned_of_and_the_log_is_not_flooded() {
     assert_eq!(server.value("SELECT a FROM t WHERE rowid = 2"), 1);
 
     let began = std::time::Instant::now();
-    // The second use of a key writes nothing, and may be all that its sender sees.
-    for options in
-        [&[][..], &["--transaction"], &["--queue", "--wait"], &["--once=k"], &["--once=k"]]
-    {
+    for options in [&[][..], &["--transaction"], &["--once=k"]] {
         let ran = quorlite(&server, &[&["execute"], options, &[CHILD]].concat()).run();
         assert!(ran.status == Some(0) && ran.stderr.contains(WARNING), "{ran:?}");
         assert!(!ran.stderr.contains("foreign keys"), "{ran:?}");
     }
-    assert_eq!(server.value("SELECT count(*) FROM t WHERE a = 0"), 4);
+    assert_eq!(server.value("SELECT count(*) FROM t WHERE a = 0"), 3);
+    // The queue merges the requests of all clients, so they share their counters.
+    for sql in [PARENT, CHILD] {
+        let ran = quorlite(&server, &["execute", "--queue", "--wait", sql]).run();
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+    }
+    assert_eq!(server.value("SELECT a FROM t WHERE rowid = 7"), 6);
+    server.await_line("of an earlier request");
     server.await_line(WARNING);
     let lines = server.log().matches(WARNING).count() as u64;
     assert!(lines <= 1 + began.elapsed().as_secs() / 60, "{}", server.log());
@@ -37,4 +41,14 @@ fn the_warning_of_foreign_keys_is_printed_beside_it() {
     let ran = quorlite(&server, &["execute", &format!("PRAGMA foreign_keys=OFF; {CHILD}")]).run();
     assert!(ran.status == Some(0) && ran.stderr.contains(WARNING), "{ran:?}");
     assert!(ran.status == Some(0) && ran.stderr.contains("has turned foreign keys off"), "{ran:?}");
+}
+
+#[test]
+fn turning_foreign_keys_on_for_the_cluster_is_reported_once() {
+    let server = Options::default().start();
+    for is_change in [true, false] {
+        let ran = quorlite(&server, &["execute", "PRAGMA foreign_keys=ON"]).run();
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+        assert_eq!(ran.stderr.contains("execute 'PRAGMA foreign_keys=OFF'"), is_change, "{ran:?}");
+    }
 }

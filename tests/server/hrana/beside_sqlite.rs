@@ -94,7 +94,9 @@ fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
         let plain = Connection::open(&path).unwrap();
         plain.busy_timeout(Duration::ZERO).unwrap();
         plain.execute_batch("PRAGMA foreign_keys=ON; PRAGMA synchronous=OFF").unwrap();
-        (plain, Stream::to(server.http()))
+        let mut stream = Stream::to(server.http());
+        stream.keeps_sessions = true;
+        (plain, stream)
     };
     let (mut pairs, mut random): (Vec<_>, _) = ((0..sessions).map(open).collect(), Random(seed));
     let (mut holder, mut transcript) = (None, Vec::new());

@@ -246,6 +246,7 @@ fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
             let _ends = Closing(stream.copy());
             for ((sql, foreign_keys, expected), count) in writes.into_iter().zip(1..) {
                 let mut own = Stream::to(server.http());
+                own.keeps_sessions = true;
                 own.all(&[&format!("PRAGMA foreign_keys={foreign_keys}")]);
                 scope.spawn(move || {
                     let id = own.run(sql).map(|_| own.all(&["SELECT last_insert_rowid()"]));

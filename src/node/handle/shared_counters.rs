@@ -1,0 +1,37 @@
+//! Carries `last_insert_rowid()` and `changes()` from one write request to the next.
+//!
+//! rqlite runs all writes on one connection, and programs rely on that: they insert a parent row in
+//! one request, and its children in the next. Here a request inherits the counters of the last
+//! acknowledged one. They are kept only in the leader's memory and only for one term, because the
+//! client's previous request may otherwise have gone to another leader.
+
+use std::sync::Mutex;
+
+use crate::db::counters::{CounterOrigin, CounterOrigins, CounterValues};
+use crate::os;
+use crate::raft::Term;
+
+#[derive(Default)]
+pub(in crate::node) struct SharedCounters(Mutex<(Term, CounterValues)>);
+
+impl SharedCounters {
+    /// The counters for a request that begins in `term`.
+    pub(super) fn origins(&self, term: Term) -> CounterOrigins {
+        let (stored_in, values) = *os::lock(&self.0);
+        values.map(|value| match value {
+            Some(value) if stored_in == term => CounterOrigin::Earlier(value),
+            _ => CounterOrigin::Unknown,
+        })
+    }
+
+    /// Stores the counters that an acknowledged request has set.
+    pub(super) fn store(&self, term: Term, values: CounterValues) {
+        let (stored_in, stored) = &mut *os::lock(&self.0);
+        if std::mem::replace(stored_in, term) != term {
+            *stored = CounterValues::default();
+        }
+        for (stored, value) in stored.iter_mut().zip(values) {
+            *stored = value.or(*stored);
+        }
+    }
+}
