@@ -1,4 +1,5 @@
-/* SQLite's source, with one correction and two functions that its API lacks. */
+/* SQLite's source, with one correction, an index of parameter names, and two functions that its
+ * API lacks. */
 
 /* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
  * mistake, vdbeColumnFromOverflow does that to a stored text too, and the next UPDATE of the row
@@ -11,7 +12,98 @@
 #define QUORLITE_BOM_Mem quorlite_strip_bom(Mem
 #define QUORLITE_BOM_pMem (xDel != sqlite3RCStrUnref && quorlite_strip_bom(pMem)
 
+/* SQLite keeps the names of a statement's parameters in a list, and searches it once for each
+ * parameter. With 250,000 names that takes minutes, during which nothing can cancel the statement.
+ * These macros send the calls of the list's three functions to the versions below, which add hash
+ * tables. As above, the first word of the arguments tells a call from a declaration or definition.
+ * A new kind of call in a later SQLite does not compile. */
+#define sqlite3VListAdd(...) QUORLITE_ADD_##__VA_ARGS__)
+#define QUORLITE_ADD_sqlite3 quorlite_append_name(sqlite3
+#define QUORLITE_ADD_db quorlite_add_name(db
+#define sqlite3VListNameToNum(...) QUORLITE_NUMBER_##__VA_ARGS__)
+#define QUORLITE_NUMBER_VList quorlite_unused_search_for_number(VList
+#define QUORLITE_NUMBER_pParse quorlite_find_number(pParse
+#define QUORLITE_NUMBER_p quorlite_find_number(p
+#define sqlite3VListNumToName(...) QUORLITE_NAME_##__VA_ARGS__)
+#define QUORLITE_NAME_VList quorlite_unused_search_for_name(VList
+#define QUORLITE_NAME_pParse quorlite_find_name(pParse
+#define QUORLITE_NAME_p quorlite_find_name(p
+
+struct sqlite3;
+static int *quorlite_add_name(struct sqlite3 *db, int *list, const char *name, int length, int number);
+static int quorlite_find_number(int *list, const char *name, int length);
+static const char *quorlite_find_name(int *list, int number);
+
 #include "sqlite3.c"
+
+/* The list is an array of integers: its capacity, the part in use, and then the entries. An entry
+ * has a number, its own size and a name, so it takes at least three integers.
+ *
+ * Two hash tables with linear probing follow in the same allocation, by name and by number. A slot
+ * holds the offset of an entry, or 0. Each table has half as many slots as the list has integers,
+ * so at least a third of them stay free. */
+enum { QUORLITE_BY_NAME, QUORLITE_BY_NUMBER };
+
+/* Returns the slot that a search for this key visits at the given attempt. */
+static int *quorlite_slot(int *list, int table, u32 hash, u32 attempt) {
+  u32 slots = list[0] / 2;
+  /* The multiplication spreads consecutive keys over the table. */
+  u32 first = (u64)(u32)(hash * 0x9e3779b1u) * slots >> 32;
+  return list + list[0] + table * slots + (first + attempt) % slots;
+}
+
+/* FNV-1a. */
+static u32 quorlite_hash_name(const char *name, int length) {
+  u32 hash = 0x811c9dc5u;
+  for (int i = 0; i < length; i++) hash = (hash ^ (u8)name[i]) * 0x01000193u;
+  return hash;
+}
+
+static void quorlite_index_entry(int *list, int table, u32 hash, int entry) {
+  u32 attempt = 0;
+  while (*quorlite_slot(list, table, hash, attempt)) attempt++;
+  *quorlite_slot(list, table, hash, attempt) = entry;
+}
+
+/* Without memory, the list is unchanged or freed, and the statement fails to compile. */
+static int *quorlite_add_name(sqlite3 *db, int *list, const char *name, int length, int number) {
+  int capacity = list ? list[0] : 0;
+  int entry = list ? list[1] : 0;
+  list = quorlite_append_name(db, list, name, length, number);
+  if (list && list[0] != capacity) {
+    /* SQLite has resized the allocation, so the tables are built again. */
+    list = sqlite3DbReallocOrFree(db, list, 2 * (u64)list[0] * sizeof(int));
+    if (list) memset(list + list[0], 0, list[0] * sizeof(int));
+    entry = 2;
+  }
+  for (; list && entry < list[1]; entry += list[entry + 1]) {
+    const char *own = (const char *)&list[entry + 2];
+    u32 hash = quorlite_hash_name(own, sqlite3Strlen30(own));
+    quorlite_index_entry(list, QUORLITE_BY_NAME, hash, entry);
+    quorlite_index_entry(list, QUORLITE_BY_NUMBER, list[entry], entry);
+  }
+  return list;
+}
+
+static int quorlite_find_number(int *list, const char *name, int length) {
+  u32 hash = quorlite_hash_name(name, length);
+  for (u32 attempt = 0; list; attempt++) {
+    int entry = *quorlite_slot(list, QUORLITE_BY_NAME, hash, attempt);
+    if (!entry) break;
+    const char *own = (const char *)&list[entry + 2];
+    if (strncmp(own, name, length) == 0 && own[length] == 0) return list[entry];
+  }
+  return 0;
+}
+
+static const char *quorlite_find_name(int *list, int number) {
+  for (u32 attempt = 0; list; attempt++) {
+    int entry = *quorlite_slot(list, QUORLITE_BY_NUMBER, number, attempt);
+    if (!entry) break;
+    if (list[entry] == number) return (const char *)&list[entry + 2];
+  }
+  return 0;
+}
 
 /* Sets the result of changes(), as sqlite3_set_last_insert_rowid does for the row id.
  * Overriding the SQL function is not enough: it cannot tell that a statement of a trigger has ended

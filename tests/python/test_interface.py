@@ -166,6 +166,16 @@ class LikeSqlite(NodeTest):
 
         self.compare(lower, "SELECT 1".ljust(51), ("SELECT ?", [1]), ("SELECT ?, ?", [1, 2]))
 
+    def test_the_most_parameters(self) -> None:
+        db = self.connect()
+        count = db.getlimit(quorlite.SQLITE_LIMIT_VARIABLE_NUMBER)
+        self.assertEqual(count, 250_000)
+        db.execute("CREATE TABLE t (a)")
+        insert = "INSERT INTO t VALUES " + ",".join(["(?)"] * count)
+        self.assertEqual(db.execute(insert, range(count)).rowcount, count)
+        with self.assertRaisesRegex(sqlite3.OperationalError, "too many SQL variables"):
+            db.execute(insert + ",(?)", range(count + 1))
+
     @unittest.skipIf(sys.version_info < (3, 11), "this sqlite3 counts their rows wrongly")
     def test_comments_and_blank_statements(self) -> None:
         self.compare("", "-- nothing", "/* first */ INSERT INTO t VALUES (1)")

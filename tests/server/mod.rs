@@ -29,6 +29,7 @@ pub(crate) mod moving;
 mod observe;
 mod one_program;
 mod overload;
+mod parameters;
 mod power_cut;
 mod process;
 mod queued;

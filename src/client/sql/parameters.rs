@@ -4,6 +4,8 @@
 //! sorts numbers before text. Values that would not round-trip, such as 01234 or 1.10, are sent as
 //! text, which a numeric column still converts. `--json-params` gives explicit types.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -56,13 +58,15 @@ impl ParameterOptions {
 
     fn misnamed(&self, placeholders: &Placeholders<'_>) -> Option<String> {
         let given: Vec<&str> = self.given.iter().map(|given| name(given)).collect();
-        if let Some(name) = given.iter().find(|name| !placeholders.names.contains(name)) {
+        let wanted: BTreeSet<&str> = placeholders.names.iter().copied().collect();
+        if let Some(name) = given.iter().find(|name| !wanted.contains(*name)) {
             return Some(format!("the SQL has no parameter {name:?}"));
         }
         if placeholders.has_unnamed {
             return Some("the SQL has a ?, for which --named has no value".to_owned());
         }
-        let missing = placeholders.names.iter().find(|name| !given.contains(name))?;
+        let given = BTreeSet::from_iter(given);
+        let missing = placeholders.names.iter().find(|name| !given.contains(*name))?;
         Some(format!("there is no value for the parameter {missing:?}"))
     }
 
@@ -127,7 +131,7 @@ struct Placeholders<'a> {
 impl<'a> Placeholders<'a> {
     fn by(sql: &'a str) -> Placeholders<'a> {
         let mut placeholders = Placeholders::default();
-        let mut seen = Vec::new();
+        let (mut seen, mut seen_bare) = (BTreeSet::new(), BTreeSet::new());
         for token in Tokens::of(sql).filter(|token| token.kind == Kind::Value) {
             let text = token.text;
             if let Some(number) = text.strip_prefix('?') {
@@ -135,11 +139,10 @@ impl<'a> Placeholders<'a> {
                 let next = placeholders.positions + usize::from(number.is_empty());
                 placeholders.positions = next.max(number.parse().unwrap_or(0));
                 placeholders.has_unnamed = true;
-            } else if text.starts_with([':', '@', '$']) && !seen.contains(&text) {
+            } else if text.starts_with([':', '@', '$']) && seen.insert(text) {
                 // `:a` and `@a` have separate positions but share a named value.
-                seen.push(text);
                 placeholders.positions += 1;
-                if !placeholders.names.contains(&bare(text)) {
+                if seen_bare.insert(bare(text)) {
                     placeholders.names.push(bare(text));
                 }
             }

@@ -17,6 +17,7 @@ pub(in crate::db) const REFUSAL: &str = "not authorized until all nodes are upgr
     objects, connection settings, and values that differ between nodes";
 
 const FUNCTION_ARGUMENTS_MAX: i32 = 127;
+const PARAMETERS_MAX: i32 = 32_766;
 
 /// Built-in tables whose rows differ between nodes.
 const LOCAL_TABLES: &[&str] = &[
@@ -51,6 +52,7 @@ pub(in crate::db) fn configure(connection: &Connection) -> Result<()> {
     // Plans must not depend on the values bound, nor on what this node has cached.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     connection.set_limit(Limit::SQLITE_LIMIT_FUNCTION_ARG, FUNCTION_ARGUMENTS_MAX)?;
+    connection.set_limit(Limit::SQLITE_LIMIT_VARIABLE_NUMBER, PARAMETERS_MAX)?;
     connection.pragma_update(None, "recursive_triggers", true)
 }
 

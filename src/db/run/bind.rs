@@ -13,6 +13,8 @@ const KEPT_BYTES_MAX: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct Bindings<'a> {
     parameters: &'a Parameters,
+    /// The positions of the named values, sorted by name, because a statement may have 250,000.
+    by_name: Vec<usize>,
     taken: usize,
 }
 
@@ -26,7 +28,18 @@ pub(crate) enum BindError {
 
 impl<'a> Bindings<'a> {
     pub(crate) fn of(parameters: &'a Parameters) -> Self {
-        Self { parameters, taken: 0 }
+        let (names, _) = parameters.parts();
+        let mut by_name: Vec<usize> = (0..names.len()).collect();
+        by_name.sort_by_key(|index| &names[*index].0);
+        Self { parameters, by_name, taken: 0 }
+    }
+
+    /// Returns the first value with this name, and its position among the named values.
+    fn find(&self, name: &str) -> Option<(&'a Value, usize)> {
+        let (names, _) = self.parameters.parts();
+        let first = self.by_name.partition_point(|index| names[*index].0.as_str() < name);
+        let index = *self.by_name.get(first)?;
+        (names[index].0 == name).then(|| (&names[index].1, index))
     }
 
     /// Binds as libSQL does: each parameter needs a value, and each value a parameter. A name may
@@ -45,10 +58,8 @@ impl<'a> Bindings<'a> {
             let name = compiled.parameter_name(position);
             let found = match self.parameters {
                 Parameters::Positional(values) => values.get(position - 1).zip(Some(position - 1)),
-                Parameters::Named(names) | Parameters::Mixed { names, .. } => {
-                    let index = |key: &str| names.iter().position(|(own, _)| own == key);
-                    let index = name.and_then(|name| index(name).or_else(|| index(&name[1..])));
-                    index.map(|index| (&names[index].1, index))
+                Parameters::Named(_) | Parameters::Mixed { .. } => {
+                    name.and_then(|name| self.find(name).or_else(|| self.find(&name[1..])))
                 }
             };
             let Some((value, index)) = found else {
@@ -106,10 +117,8 @@ impl<'a> Bindings<'a> {
         let given = names.len() + values.len() - self.taken;
         let mut found = 0;
         for position in 1..=wanted {
-            let named = compiled
-                .parameter_name(position)
-                .and_then(|name| names.iter().find(|(key, _)| name[1..] == **key));
-            let value = named.map(|(_, value)| value).or_else(|| {
+            let named = compiled.parameter_name(position).and_then(|name| self.find(&name[1..]));
+            let value = named.map(|(value, _)| value).or_else(|| {
                 let next = values.get(self.taken)?;
                 self.taken += 1;
                 Some(next)

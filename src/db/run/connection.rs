@@ -38,6 +38,10 @@ pub(in crate::db) const VALUE_BYTES_MAX: i32 = 256 * 1024 * 1024;
 #[expect(clippy::cast_possible_truncation, reason = "it is below 1 GiB")]
 const SQL_BYTES_MAX: i32 = (DUMPED_BYTES_MAX as u32).cast_signed();
 
+/// Maximum number of parameters in a statement. `scripts/build.rs` compiles SQLite with it. It is
+/// the limit of Debian's SQLite, on which bulk inserts such as those of pandas rely.
+pub(crate) const PARAMETERS_MAX: usize = 250_000;
+
 /// The limits that are lower than SQLite's.
 const LIMITS: &[(Limit, i32)] = &[
     (Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX),
@@ -403,6 +407,11 @@ mod tests {
     #[test]
     fn this_build_has_everything() {
         assert_eq!(check_build(), Ok(()));
+        let connection = Connection::open_in_memory().unwrap();
+        let limit = || connection.limit(Limit::SQLITE_LIMIT_VARIABLE_NUMBER).unwrap();
+        assert_eq!(usize::try_from(limit()), Ok(PARAMETERS_MAX));
+        rules::configure(&connection).unwrap();
+        assert_eq!(limit(), 32_766, "SQL from an old log must fail as it did then");
     }
 
     #[test]

@@ -56,7 +56,9 @@ impl CachingConnection {
             None => (sql.into(), self.compile(sql)?),
         };
         let (result, keeps) = work(&mut compiled);
-        if keeps && (position.is_some() || !hiding::may_have_plain_name(sql)) {
+        // Only short texts come here, but `SELECT ?250000` takes memory for every parameter.
+        let is_small = compiled.parameter_count() <= sql.len();
+        if keeps && is_small && (position.is_some() || !hiding::may_have_plain_name(sql)) {
             let mut statements = self.statements.borrow_mut();
             if statements.len() >= self.statements_max {
                 statements.remove(0);
@@ -119,5 +121,12 @@ mod tests {
             connection.with_compiled(other, |_| ((), true)).unwrap();
         }
         assert_eq!(count(5), (1, [1, 0]), "it has made room for the others");
+    }
+
+    #[test]
+    fn a_short_statement_with_many_parameters_is_not_kept() {
+        let connection = CachingConnection::new(Connection::open_in_memory().unwrap(), 2);
+        connection.with_compiled("SELECT ?250000", |_| ((), true)).unwrap();
+        assert!(connection.statements.borrow().is_empty());
     }
 }

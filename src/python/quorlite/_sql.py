@@ -10,8 +10,8 @@ import sys
 from collections.abc import Iterator
 from json.encoder import encode_basestring
 
-# SQLite's limit. It also bounds the list that `?NNN` makes.
-PARAMETERS_MAX = 32766
+# The server's limit. It also bounds the list that `?NNN` makes.
+PARAMETERS_MAX = 250_000
 
 # Together, these keep the cache within a few megabytes.
 _CACHED_MAX = 256

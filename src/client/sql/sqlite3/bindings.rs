@@ -3,6 +3,8 @@
 //! `sqlite3` keeps them in a temporary table. Here that would make every query a write, so the
 //! client keeps them.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -10,6 +12,7 @@ use super::context::DotContext;
 use super::words::{expected, unsupported};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::CellValue;
+use crate::db::connection::PARAMETERS_MAX;
 use crate::db::dump::literal::literal_of;
 use crate::db::lexer::{Kind, non_blank};
 
@@ -104,13 +107,15 @@ impl ScriptParameters {
     pub(in crate::client::sql) fn arguments(&self, sql: &str) -> Option<String> {
         let bytes = sql.as_bytes();
         memchr::memchr3(b':', b'@', b'$', bytes).or_else(|| memchr::memchr(b'?', bytes))?;
-        let mut names: Vec<String> = Vec::new();
+        let (mut names, mut seen) = (Vec::<String>::new(), BTreeSet::new());
         for token in non_blank(sql).filter(|token| token.kind == Kind::Value) {
             let name = token.text;
             if let Some(digits) = name.strip_prefix('?') {
-                let last = digits.parse::<u16>().map_or(names.len() + 1, usize::from);
+                // SQLite rejects a higher number.
+                let number = digits.parse().ok().filter(|number| *number <= PARAMETERS_MAX);
+                let last = number.unwrap_or(names.len() + 1);
                 names.extend((names.len()..last).map(|before| format!("?{}", before + 1)));
-            } else if name.starts_with([':', '@', '$']) && !names.iter().any(|it| it == name) {
+            } else if name.starts_with([':', '@', '$']) && seen.insert(name) {
                 names.push(name.to_owned());
             }
         }

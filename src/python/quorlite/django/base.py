@@ -20,6 +20,8 @@ from .operations import DatabaseOperations
 
 _TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _PLACEHOLDER = re.compile("%[s%]")
+# SQLite's default limit. Larger batches can exceed a small node's memory, or an older node's limit.
+_BATCH_PARAMETERS_MAX = 32766
 
 
 class DatabaseFeatures(features.DatabaseFeatures):
@@ -29,6 +31,11 @@ class DatabaseFeatures(features.DatabaseFeatures):
     can_return_columns_from_insert = True
     supports_aggregate_order_by_clause = True
     supports_json_field = True
+
+    @property
+    def max_query_params(self) -> int:
+        """Django 6 would make its batches as large as `getlimit()` allows."""
+        return min(int(super().max_query_params), _BATCH_PARAMETERS_MAX)
 
 
 class Cursor(quorlite.Cursor):
