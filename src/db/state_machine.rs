@@ -110,6 +110,7 @@ impl StateMachine {
         let database = marked.database();
         let base = BaseDatabase::open(marked.sums())
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
+        base.cache.publish(|version| version.last_change = standing.changed.index);
         marked.sums().healer().set_source(None);
         let readers = Arc::new(Readers::new(&database, options.readers_max));
         readers.switch_to(&database, Some(base.cache.clone()));
@@ -216,6 +217,7 @@ impl StateMachine {
         // The mark no longer names the old database, so a failure here needs a restart.
         let base = BaseDatabase::open(self.marked.sums())
             .map_err(|fault| Fault { needs_restart: true, ..fault })?;
+        base.cache.publish(|version| version.last_change = self.standing.changed.index);
         self.readers.switch_to(path, Some(base.cache.clone()));
         self.base = base;
         self.settle_past();

@@ -9,6 +9,7 @@ mod bad_requests;
 mod connection_state;
 mod crash_loop;
 mod damage;
+mod data_version;
 mod digest;
 mod disk_full;
 mod disk_space;

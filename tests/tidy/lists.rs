@@ -200,6 +200,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/files/mapping.rs",
     "db/files/resident.rs",
     "db/locks/virtual_table.rs",
+    "db/run/data_version.rs",
     "db/run/vfs.rs",
     "db/run/watched_vfs.rs",
     "db/run/checksum_vfs.rs",

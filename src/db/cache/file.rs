@@ -21,6 +21,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 use super::{CacheVersion, PinnedVersion, WriteBackCache};
 use crate::db::files::resident::PageArena;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
+use crate::db::run::data_version::DataVersion;
 use crate::db::run::{checksum_vfs, raw, vfs};
 
 const NAME: &CStr = c"quorlite-cache";
@@ -31,8 +32,8 @@ const LEAF: u8 = 8;
 /// A search reads too little of a larger page.
 const PREFETCHED_BYTES_MAX: usize = 4096;
 
-/// A cache, and the pinned version that it belongs to, if any.
-type ShownCache = (WriteBackCache, Option<Arc<PinnedVersion>>);
+/// A cache, the pinned version that it belongs to, if any, and the connection's `data_version`.
+type ShownCache = (WriteBackCache, Option<Arc<PinnedVersion>>, Arc<DataVersion>);
 
 thread_local! {
     /// The cache for the connection that this thread is opening.
@@ -43,6 +44,7 @@ thread_local! {
 struct ReaderState {
     cache: WriteBackCache,
     pinned: Option<Arc<PinnedVersion>>,
+    data_version: Arc<DataVersion>,
     /// Set during a read transaction.
     version: Option<CacheVersion>,
     /// The version that the index stands for.
@@ -87,7 +89,17 @@ pub(in crate::db) fn open_connection(
     path: &Path,
     flags: OpenFlags,
 ) -> rusqlite::Result<Connection> {
-    let connection = connect((cache.clone(), None), path, flags)?;
+    open_with_data_version(cache, path, flags, &Arc::default())
+}
+
+/// Like `open_connection`. Each read transaction sets `data_version` for its snapshot.
+pub(in crate::db) fn open_with_data_version(
+    cache: &WriteBackCache,
+    path: &Path,
+    flags: OpenFlags,
+    data_version: &Arc<DataVersion>,
+) -> rusqlite::Result<Connection> {
+    let connection = connect((cache.clone(), None, Arc::clone(data_version)), path, flags)?;
     // Any size makes SQLite ask for the address of a page.
     connection.execute_batch("PRAGMA main.mmap_size=1").map(|()| connection)
 }
@@ -97,7 +109,7 @@ pub(in crate::db) fn open_pinned(
     pinned: &Arc<PinnedVersion>,
     flags: OpenFlags,
 ) -> rusqlite::Result<Connection> {
-    let shown = (pinned.cache.clone(), Some(Arc::clone(pinned)));
+    let shown = (pinned.cache.clone(), Some(Arc::clone(pinned)), Arc::default());
     connect(shown, pinned.version().stored.sums().database(), flags)
 }
 
@@ -160,6 +172,7 @@ impl ReaderState {
         self.end();
         let version = self.version.insert(self.cache.version());
         let number = version.number;
+        self.data_version.set(version.last_change.cast_signed());
         self.arena = version.stored.sums().resident().arena();
         if number != self.number {
             (self.number, self.is_retrying) = (number, true);
@@ -191,11 +204,12 @@ unsafe extern "C" fn open(
 ) -> c_int {
     let reader_state = if flags & ffi::SQLITE_OPEN_WAL != 0 {
         ptr::null_mut()
-    } else if let Some((cache, pinned)) = OPENING.take() {
+    } else if let Some((cache, pinned, data_version)) = OPENING.take() {
         let index = ptr::null_mut();
         Box::into_raw(Box::new(ReaderState {
             cache,
             pinned,
+            data_version,
             version: None,
             number: 0,
             is_retrying: false,

@@ -30,7 +30,7 @@ use super::files::checksum::PageId;
 use super::files::resident::PageArena;
 use crate::os;
 
-pub(in crate::db) use file::{open_connection, open_pinned};
+pub(in crate::db) use file::{open_connection, open_pinned, open_with_data_version};
 pub(in crate::db) use pinned::{PinnedVersion, UnflushedPins};
 pub(in crate::db) use slots::{CachedPage, PageSlots};
 pub(in crate::db) use stored::{OldReads, StoredPages};
@@ -55,6 +55,8 @@ pub(in crate::db) enum ReadPurpose {
 pub(in crate::db) struct CacheVersion {
     /// It rises with every change.
     number: u64,
+    /// The index of the last entry that changed data. It is published together with the pages.
+    pub(in crate::db) last_change: u64,
     /// How many steps the cache has taken, and how many of them before the last flush began.
     pub(in crate::db) steps: u64,
     pub(in crate::db) older_steps: u64,
@@ -153,7 +155,16 @@ impl WriteBackCache {
         let (pages, newer, older) =
             (stored.pages(), CachedPages::default(), CachedPages::default());
         let stored = Arc::new(stored);
-        Self::of(CacheVersion { number: 1, steps: 0, older_steps: 0, pages, newer, older, stored })
+        Self::of(CacheVersion {
+            number: 1,
+            last_change: 0,
+            steps: 0,
+            older_steps: 0,
+            pages,
+            newer,
+            older,
+            stored,
+        })
     }
 
     fn of(version: CacheVersion) -> Self {
@@ -162,6 +173,10 @@ impl WriteBackCache {
 
     pub(in crate::db) fn version(&self) -> CacheVersion {
         os::lock(&self.0).clone()
+    }
+
+    pub(in crate::db) fn last_change(&self) -> u64 {
+        os::lock(&self.0).last_change
     }
 
     /// Publishes the next version. `change` runs under the lock that every read begins with.

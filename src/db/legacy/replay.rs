@@ -40,7 +40,7 @@ impl StateMachine {
             self.drop_draft();
             return self.apply(&tasks[..applied.len()]);
         }
-        self.write_draft()?;
+        self.write_draft(tasks.last().map(|task| task.id.index))?;
         // Update the standing now, because a checkpoint or backup may come next.
         if let (Some(task), Some(last)) = (tasks.last(), applied.last()) {
             self.standing.settings.foreign_keys = last.foreign_keys;
@@ -64,7 +64,7 @@ impl StateMachine {
             self.drafting_for_replay()?.applier.apply_script(stamp, &mut file)
         });
         let outcome = outcome.inspect_err(|_| self.drop_draft())?;
-        self.write_draft()?;
+        self.write_draft(Some(id.index))?;
         self.standing.chain = None;
         self.advance(id, Some(stamp), true);
         Ok(outcome)
@@ -107,10 +107,11 @@ impl StateMachine {
         self.drafting_at(|files, _| WriteDestination::Legacy(files))
     }
 
-    /// Writes the draft's changes straight to the database, after running a SQL log entry.
-    pub(in crate::db) fn write_draft(&mut self) -> Result<(), Fault> {
+    /// Writes the draft's changes straight to the database, after running the SQL of entries up to
+    /// the index `change`.
+    pub(in crate::db) fn write_draft(&mut self, change: Option<u64>) -> Result<(), Fault> {
         let (changes, step, _) = self.take_changes(DraftPart::All)?;
-        let changed = StepChanges { changes: &mut changes.reader(), step };
+        let changed = StepChanges { changes: &mut changes.reader(), step, change };
         let written = self.write_steps(&mut [changed]);
         // If the write failed, the draft is dropped.
         let drafting = self.drafting.take();

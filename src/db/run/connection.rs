@@ -349,8 +349,9 @@ pub(in crate::db) fn open_reader(
     cache: Option<&WriteBackCache>,
 ) -> Result<(CachingConnection, Arc<Authorizer>)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let data_version = Arc::default();
     let mut connection = match cache {
-        Some(cache) => cache::open_connection(cache, path, flags)?,
+        Some(cache) => cache::open_with_data_version(cache, path, flags, &data_version)?,
         None => Connection::open_with_flags(path, flags)?,
     };
     prepare(&connection, Dialect::Plain)?;
@@ -362,7 +363,11 @@ pub(in crate::db) fn open_reader(
     ))?;
     connection.set_limit(Limit::SQLITE_LIMIT_TRIGGER_DEPTH, READER_TRIGGER_DEPTH)?;
     let authorizer = Authorizer::install(&mut connection, ConnectionMode::Read, Dialect::Plain)?;
-    Ok((CachingConnection::new(connection, READER_STATEMENTS), authorizer))
+    let mut connection = CachingConnection::new(connection, READER_STATEMENTS);
+    if cache.is_some() {
+        connection.show_data_version(data_version)?;
+    }
+    Ok((connection, authorizer))
 }
 
 /// Returns this connection's values of [`PRAGMAS`] as text.

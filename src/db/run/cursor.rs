@@ -5,7 +5,7 @@ use rusqlite::{Error, ffi};
 use super::execute::{ExecError, Executor, RowCounts, RowsOf};
 use super::outcome::StatementResult;
 use super::rows::{FetchedRow, RowSink, SinkError, too_large};
-use super::{fault, raw};
+use super::{data_version, fault, raw};
 use crate::db::sql::class::StatementClass;
 
 impl Executor<'_> {
@@ -25,6 +25,8 @@ impl Executor<'_> {
             self.authorizer.has_unused_state.set(false);
         }
         let watch = self.counters.watch(self.connection, (sql, class), !reads);
+        let own_version = self.connection.data_version.as_ref();
+        let own_version = own_version.filter(|_| data_version::is_pragma(compiled, class));
         let mut cursor = compiled.raw_query();
         loop {
             let row = match cursor.next() {
@@ -49,7 +51,10 @@ impl Executor<'_> {
                 is_begun = true;
                 sink.columns(self.columns(row.as_ref()));
             }
-            sink_error = FetchedRow::pass(row, sink).err();
+            sink_error = match own_version {
+                Some(version) => FetchedRow::pass_integer(row, version.read(), sink).err(),
+                None => FetchedRow::pass(row, sink).err(),
+            };
             if sink_error.is_some() && reads {
                 break;
             }

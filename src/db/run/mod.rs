@@ -11,6 +11,7 @@ pub(super) mod compile;
 pub mod connection;
 pub(crate) mod counters;
 mod cursor;
+pub(super) mod data_version;
 pub(super) mod denial;
 pub(crate) mod effects;
 pub(super) mod execute;

@@ -96,6 +96,16 @@ impl<'r, 's> FetchedRow<'r, 's> {
         sink.row(&fetched)
     }
 
+    /// Passes `value` in place of the row's only column.
+    pub(super) fn pass_integer(
+        row: &'r rusqlite::Row<'s>,
+        value: i64,
+        sink: &mut dyn RowSink,
+    ) -> Result<(), SinkError> {
+        let kept = [ValueRef::Integer(value); KEPT_COLUMNS];
+        sink.row(&Self { row, kept, columns: 1, payload_bytes: 0 })
+    }
+
     /// About the bytes of its JSON, with 8 for the overhead of each value.
     pub(in crate::db) fn encoded_bytes(&self) -> u64 {
         (self.payload_bytes + self.columns * size_of::<u64>()) as u64

@@ -9,9 +9,11 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rusqlite::{Connection, PrepFlags, Result, Statement};
 
+use super::data_version::DataVersion;
 use crate::db::keys::{DumpProgress, hiding};
 use crate::db::locks::LockView;
 
@@ -24,6 +26,8 @@ pub(in crate::db) struct CachingConnection {
     connection: Rc<Connection>,
     pub(in crate::db) locks: LockView,
     pub(in crate::db) dump: Cell<DumpProgress>,
+    /// `None` for a standalone file, which has no log, and for SQL from the log.
+    pub(in crate::db) data_version: Option<Arc<DataVersion>>,
 }
 
 // SAFETY: a connection may move between threads, and all that refers to this one moves with it.
@@ -38,7 +42,13 @@ impl CachingConnection {
             connection,
             locks,
             dump: Cell::default(),
+            data_version: None,
         }
+    }
+
+    /// Makes user SQL see this value instead of SQLite's `data_version`.
+    pub(in crate::db) fn show_data_version(&mut self, version: Arc<DataVersion>) -> Result<()> {
+        self.data_version.insert(version).install(&self.connection)
     }
 
     /// Passes the compiled form of `sql` to `work`, which returns whether to keep it. The

@@ -332,6 +332,11 @@ impl Applier {
         self.writer.vfs.set_time(stamp.unix_milliseconds);
         self.writer.generator.seed(stamp.seed);
         self.writer.counters.start(&self.writer.connection, CounterOrigins::default());
+        if let WriteDestination::Draft(files, _) = &self.destination
+            && let Some(version) = &self.writer.connection.data_version
+        {
+            version.set(os::lock(&files.draft).data_version());
+        }
     }
 
     /// Resets `changes()` to 0.

@@ -67,6 +67,8 @@ pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1
 pub(in crate::db) struct StepChanges<'a> {
     pub(in crate::db) changes: &'a mut dyn BufRead,
     pub(in crate::db) step: ChainStep,
+    /// The index of its entry, if that changes data.
+    pub(in crate::db) change: Option<u64>,
 }
 
 /// Why changes were not written. The database is unchanged.
@@ -196,17 +198,18 @@ impl BaseDatabase {
         past: &mut UndoRecorder,
     ) -> Result<WrittenSteps, PageWriteError> {
         let mut writing = PageWriter::new(self, self.page_bytes, self.pages, &self.stale_counts);
-        let mut count = 0;
-        for StepChanges { changes, step } in steps {
+        let (mut count, mut last_change) = (0, None);
+        for StepChanges { changes, step, change } in steps {
             writing.apply(*changes, *step, past)?;
             count += 1;
+            last_change = change.or(last_change);
             if writing.must_commit {
                 break;
             }
         }
         let (pages, has_new_schema) = (writing.pages, writing.has_new_schema);
         let steps = self.cache.version().steps;
-        let commit = CommitInfo { pages, steps, has_first: writing.finish()? };
+        let commit = CommitInfo { pages, steps, last_change, has_first: writing.finish()? };
         Ok(WrittenSteps { count, has_new_schema, commit })
     }
 
@@ -236,8 +239,8 @@ impl BaseDatabase {
         if committed.is_err() {
             self.rollback().map_err(of)?;
         }
-        let CommitInfo { pages, steps, has_first } = committed?;
-        self.publish_commit(pages, steps)?;
+        let CommitInfo { pages, steps, last_change, has_first } = committed?;
+        self.publish_commit(pages, steps, last_change)?;
         if has_first {
             // The schema may have changed. Load it now, then drop the pages parsed for it.
             self.has_read_tables = true;
@@ -247,14 +250,22 @@ impl BaseDatabase {
     }
 
     /// Makes reads use the files as the last commit has left them, with the cache's first `steps`.
-    pub(in crate::db) fn publish_commit(&mut self, pages: u32, steps: u64) -> Result<(), Fault> {
+    pub(in crate::db) fn publish_commit(
+        &mut self,
+        pages: u32,
+        steps: u64,
+        last_change: Option<u64>,
+    ) -> Result<(), Fault> {
         // It keeps the flushed pages from being freed under the lock.
         let old = self.cache.version();
         let stored = old.stored.after(pages).map(Arc::new).map_err(|error| {
             Fault::fatal(format!("the WAL index cannot be read after a commit: {error}"))
         })?;
         (self.pages, self.has_stale_count) = (pages, false);
-        self.cache.publish(|version| version.note_commit(steps, &stored));
+        self.cache.publish(|version| {
+            version.note_commit(steps, &stored);
+            version.last_change = last_change.unwrap_or(version.last_change);
+        });
         self.unflushed_pins.note_commit(steps, &stored);
         self.old_reads.add(&old.stored);
         Ok(())
@@ -331,6 +342,8 @@ pub(super) struct CommitInfo {
     pub(super) pages: u32,
     /// How many of the cache's steps the files hold.
     pub(super) steps: u64,
+    /// The last entry that changed data, unless the commit only flushes the cache.
+    pub(super) last_change: Option<u64>,
     /// Whether page 1 has changed.
     pub(super) has_first: bool,
 }

@@ -105,7 +105,7 @@ impl FlushTransaction {
             // Page 1 is written last, because a new schema in it needs the other pages.
             left.rotate_right(1);
         }
-        let commit = CommitInfo { pages: to.pages, steps: to.steps, has_first };
+        let commit = CommitInfo { pages: to.pages, steps: to.steps, last_change: None, has_first };
         Self { total: left.len(), left, commit }
     }
 }
@@ -120,9 +120,11 @@ impl BaseDatabase {
     /// Applies a step to the cache, if that then has `pages_max` at most.
     ///
     /// `frames_before` is how many frames the WAL is expected to have before the newer pages.
+    /// `change` is the index of the step's entry, if that changes data.
     pub(in crate::db) fn apply_to_cache(
         &mut self,
         step: (impl BufRead, ChainStep, PreparedPages),
+        change: Option<u64>,
         pages_max: usize,
         frames_before: usize,
         past: &mut UndoRecorder,
@@ -142,6 +144,7 @@ impl BaseDatabase {
         if count > 0 {
             self.cache.publish(|version| {
                 (version.pages, version.steps) = (pages, version.steps + 1);
+                version.last_change = change.unwrap_or(version.last_change);
                 changed.into_iter().for_each(|(number, page)| version.newer.insert(number, page));
             });
         }

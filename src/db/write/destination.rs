@@ -47,6 +47,10 @@ impl WriteDestination {
                 connection::open_draft(files, settings, interrupter, dialect)?
             }
         };
+        if let Self::Draft(..) = self {
+            let shown = writer.connection.show_data_version(Arc::default());
+            shown.map_err(|error| Fault::of(&error))?;
+        }
         if let Self::Draft(_, Some(recorder)) = self {
             Arc::clone(recorder)
                 .install_hooks(writer.connection.exclusively())

@@ -379,9 +379,11 @@ mod tests {
     use rusqlite::ffi;
 
     use super::{Drafted, PagesTask, Written};
+    use crate::command::Value::Integer;
     use crate::command::{Batch, Changes, Pages, Stamp, Statement};
     use crate::db::export::snapshot::{self, Limits};
     use crate::db::run::fault::Fault;
+    use crate::db::run::outcome::StatementResult;
     use crate::db::run::vfs;
     use crate::db::state_machine::{Options, StateMachine};
     use crate::db::write::apply::Task;
@@ -462,6 +464,34 @@ mod tests {
         assert_eq!(write(&mut machine, &second), Written::Void);
         let third = draft(&mut machine, &[&nothing]).unwrap();
         assert_eq!(write(&mut machine, &third), Written::Done);
+    }
+
+    #[test]
+    fn data_version_covers_changes_that_are_not_applied_yet() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = open(folder.path());
+        let drafted = draft(&mut machine, &[&batch(false, &["CREATE TABLE t(a)"])]).unwrap();
+        write(&mut machine, &drafted);
+        let insert = batch(false, &["INSERT INTO t VALUES(1)"]);
+        let read =
+            Batch { returns_rows: true, ..batch(false, &["SELECT * FROM pragma_data_version"]) };
+        let version = |drafted: &Drafted, position: usize| match &drafted.applied[position].outcomes
+            [0]
+        .result
+        {
+            StatementResult::Rows(rows) => rows.values[0].clone(),
+            other => panic!("{other:?}"),
+        };
+        let first = draft(&mut machine, &[&read, &insert, &read, &insert, &read]).unwrap();
+        let second = draft(&mut machine, &[&read]).unwrap();
+        let versions = [0, 2, 4].map(|position| version(&first, position));
+        assert!(
+            matches!(versions, [Integer(2), Integer(one @ ..0), Integer(two @ ..0)] if one != two),
+            "{versions:?}"
+        );
+        assert_eq!(version(&second, 0), versions[2]);
+        write(&mut machine, &first);
+        assert_eq!(version(&draft(&mut machine, &[&read]).unwrap(), 0), Integer(3));
     }
 
     #[test]

@@ -140,8 +140,12 @@ impl Applier {
                     }
                 }
             };
+            // `data_version` does not cover the earlier requests of the open transaction.
+            let version = self.writer.connection.data_version.as_ref();
+            let must_run_alone = self.writer.authorizer.needs_cleanup()
+                || version.is_some_and(|version| version.was_read());
             let outcomes = match outcomes {
-                Some(outcomes) if !self.writer.authorizer.needs_cleanup() => outcomes,
+                Some(outcomes) if !must_run_alone => outcomes,
                 _ => return Ok(GroupOutcome::Refused(position..position + 1)),
             };
             committed.applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });

@@ -62,7 +62,7 @@ impl StateMachine {
         }
         let mut written = Vec::with_capacity(entries.len());
         let mut steps = Vec::with_capacity(entries.len());
-        for PagesTask { pages, changes, .. } in &mut *entries {
+        for PagesTask { id, pages, changes, .. } in &mut *entries {
             let step = ChainStep { from: ChainChecksum(pages.from), to: ChainChecksum(pages.to) };
             if chain == Some(pages.from) {
                 if self.is_resized_by(*changes) {
@@ -70,7 +70,8 @@ impl StateMachine {
                 }
                 chain = Some(pages.to);
                 written.push(Written::Done);
-                steps.push(StepChanges { changes: &mut **changes, step });
+                let change = pages.has_changes.then_some(id.index);
+                steps.push(StepChanges { changes: &mut **changes, step, change });
             } else {
                 written.push(Written::Void);
             }

@@ -47,7 +47,7 @@ impl Database {
     fn load(&mut self, script: &str) -> Result<(), String> {
         let applier = &mut self.machine.drafting().unwrap().applier;
         let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
-        self.machine.write_draft().unwrap();
+        self.machine.write_draft(None).unwrap();
         match outcome.result {
             StatementResult::Failed(why) => Err(why),
             _ => Ok(()),
@@ -135,7 +135,7 @@ fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
     db.machine.drop_draft();
     let damage = "UPDATE sqlite_dbpage SET data=zeroblob(4096) WHERE pgno=2";
     db.machine.on_base(|base| base.execute(damage, [])).unwrap();
-    db.machine.base.publish_commit(3, 0).unwrap();
+    db.machine.base.publish_commit(3, 0, None).unwrap();
     // The pragma makes the request run alone.
     let sql = ["INSERT INTO t VALUES(1)", "PRAGMA user_version", "INSERT INTO broken VALUES(1)"];
     let statements = sql.map(Statement::plain);
@@ -295,7 +295,7 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         }
         let step = ChainStep { from: ChainChecksum(1), to };
         base.write(
-            &mut [StepChanges { changes: &mut &changes[..], step }],
+            &mut [StepChanges { changes: &mut &changes[..], step, change: None }],
             &|_| Ok(()),
             &mut UndoRecorder::default(),
         )

@@ -148,17 +148,18 @@ impl StateMachine {
             None => version.stored.frames_in_use() + version.older.size(),
         };
         drop(version);
-        let hold = |StepChanges { changes, step }: &mut StepChanges<'_>| {
+        let hold = |StepChanges { changes, step, change }: &mut StepChanges<'_>| {
             let (base, past) = (&mut self.base, &mut self.past);
             let own =
                 self.drafting.as_ref().and_then(|it| os::lock(&it.draft).take_prepared(*step));
             let own = own.unwrap_or_default();
             let held = match second_reader.take() {
                 Some(changes) => {
-                    base.apply_to_cache((changes, *step, own), pages_max, frames, past)
+                    base.apply_to_cache((changes, *step, own), *change, pages_max, frames, past)
                 }
                 None => base.apply_to_cache(
                     (changes.fill_buf().ok()?, *step, own),
+                    *change,
                     pages_max,
                     frames,
                     past,

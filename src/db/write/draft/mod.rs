@@ -47,6 +47,9 @@ pub(in crate::db) const FRAME_EXTRA_BYTES: u64 = 32;
 /// The page size in page 1. 1 stands for the largest.
 const PAGE_SIZE_AT: u64 = 16;
 
+/// Keeps a provisional `data_version` within the integers that JavaScript holds exactly.
+const PROVISIONAL_VERSIONS: u64 = 1 << 52;
+
 /// A page stored in the overlay.
 #[derive(Clone, Copy)]
 struct OverlayPage {
@@ -117,6 +120,8 @@ pub(in crate::db) struct Draft {
     chain: ChainChecksum,
     /// A random value that distinguishes this draft's steps from those of other drafts.
     nonce: u64,
+    /// How often SQLite has written a page.
+    page_writes: u64,
 }
 
 /// The chain checksums before and after one batch.
@@ -151,6 +156,7 @@ impl Draft {
             first_unapplied: 0,
             chain,
             nonce: os::random_u64(),
+            page_writes: 0,
         }
     }
 
@@ -350,6 +356,15 @@ impl Draft {
     /// Whether all finished batches have been applied to the database.
     pub(in crate::db) fn is_caught_up(&self) -> bool {
         self.ahead.is_empty()
+    }
+
+    /// The `data_version` for a request that begins now. Changes that are not applied yet have no
+    /// index, and may never get one. Such a state gets a negative number that no other state has.
+    pub(super) fn data_version(&self) -> i64 {
+        if self.written_bytes() == 0 && self.ahead.iter().all(|pending| pending.frames == 0) {
+            return self.base.last_change().cast_signed();
+        }
+        -1 - (self.nonce.wrapping_add(self.page_writes) % PROVISIONAL_VERSIONS).cast_signed()
     }
 
     /// The value of `shared` at the end of the previous batch.

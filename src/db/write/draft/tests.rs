@@ -121,7 +121,7 @@ fn run(seed: u64) {
             let mut sources: Vec<_> =
                 ahead.iter().map(|(changes, step)| (changes.as_slice(), *step)).collect();
             sources.truncate(ahead.len() - stays);
-            let changed = |(changes, step)| StepChanges { changes, step };
+            let changed = |(changes, step)| StepChanges { changes, step, change: None };
             let mut steps: Vec<StepChanges<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
             let written = base.write(&mut steps, &|_| Ok(()), &mut UndoRecorder::default());

@@ -48,6 +48,7 @@ impl PagedFile for Draft {
         self.written.entry(number).or_insert(known);
         self.versions.insert(number, OverlayPage { slot, batch: self.batch });
         self.pages = self.pages.max(number);
+        self.page_writes += 1;
         Ok(())
     }
 
