@@ -9,14 +9,14 @@
 //!   own commands from its background jobs, which scripts written for 0.6.0 rely on.
 //! * Behind `+`, the id of the command. Release 0.6.0 reads it as one more process.
 //!
-//! In an entry, these follow the JSON of the request: `\x01@MARKS#BATON#RECORD\0USER`. Each part is
-//! optional, and older releases ignore the parts that they do not know.
+//! In an entry, these follow the JSON of the request: `\x01@MARKS#BATON#RECEIPT#RECORD\0USER`. Each
+//! part is optional, and older releases ignore the parts that they do not know.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::pages::{SUMMARY_MARK, with_user};
-use super::record::{self, RequestRecord};
+use super::record;
 
 /// Holds a mark. A batch of the queue has one for each request, with commas between them.
 pub(crate) const SENDER_HEADER: &str = "X-QUORLITE-SENDER";
@@ -233,14 +233,14 @@ pub(crate) fn split_sender(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]
     (request, marks.filter(|marks| !marks.is_empty()), name)
 }
 
-/// The text of a recorded request's [`RequestRecord`], if it has one.
+/// The text of a recorded request's [`record::RequestRecord`], if it has one.
 pub(crate) fn find_record(payload: &[u8]) -> Option<&str> {
     // A baton has only hex digits.
     split_trailer(payload).1?.split('#').skip(1).find(|field| field.starts_with(record::PREFIX))
 }
 
-/// Adds a record to a recorded request, before the name of its user.
-pub(crate) fn insert_record(payload: &mut Vec<u8>, record: &RequestRecord) {
+/// Adds a record or a receipt to a recorded request, before the name of its user.
+pub(crate) fn insert_record(payload: &mut Vec<u8>, record: &impl fmt::Display) {
     let (_, fields, name) = split_trailer(payload);
     let start: &[u8] = if fields.is_some() { &[] } else { &MARKS_START };
     let end = payload.len() - name.map_or(0, |name| name.len() + 1);
@@ -260,6 +260,7 @@ fn split_trailer(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
 
 #[cfg(test)]
 mod tests {
+    use super::record::RequestRecord;
     use super::*;
 
     #[test]

@@ -145,6 +145,7 @@ pub use requests::{
     Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,
 };
 pub use rescue::{Rescued, rescue};
+pub(crate) use sessions::receipt::{ActiveTicket, CommitReceipt, TicketOutcome};
 pub(crate) use sessions::request::{LOST, SessionClient, lost};
 pub(crate) use sessions::session::{ClientRequestState, Session, SessionError};
 pub(crate) use sessions::table::SessionKey;

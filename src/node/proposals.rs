@@ -206,6 +206,11 @@ impl WriterRequest {
         if let WriteJob::Call(session_request) = &self.job { Some(session_request) } else { None }
     }
 
+    /// The only term in which it may commit, if it has a ticket.
+    pub(super) fn ticket_term(&self) -> Option<Term> {
+        Some(self.session_request()?.ticket.as_ref()?.term)
+    }
+
     /// Whether it belongs to a transaction that is open in the draft, or was.
     pub(super) fn continues(&self) -> bool {
         self.session_request().is_some_and(|session_request| session_request.call.continues)

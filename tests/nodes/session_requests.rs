@@ -36,6 +36,7 @@ impl PolledRequest {
     pub(super) fn new(at: usize, session: Session, steps: Vec<SessionStep>) -> Self {
         let request_state = ClientRequestState {
             baton: None,
+            ticket: None,
             sender: SessionClient {
                 user: None,
                 recorded: None,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -54,22 +55,31 @@ pub(super) struct SessionRef {
 impl Baton {
     /// `owner` names the cluster and the user.
     pub(in crate::api) fn encode(&self, owner: &str) -> String {
-        let mut bytes = serde_json::to_vec(self).expect("it has only texts as keys");
-        bytes.extend(checksum(&bytes, owner));
-        URL_SAFE_NO_PAD.encode(bytes)
+        seal(self, owner)
     }
 
     pub(in crate::api) fn decode(text: &str, owner: &str) -> Option<Self> {
-        if text.len() > BYTES_MAX {
-            return None;
-        }
-        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (json, found) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-        if checksum(json, owner) != *found {
-            return None;
-        }
-        serde_json::from_slice(json).ok()
+        unseal(text, owner)
     }
+}
+
+/// Encodes a token with a checksum that ties it to its owner.
+pub(super) fn seal(token: &impl Serialize, owner: &str) -> String {
+    let mut bytes = serde_json::to_vec(token).expect("it has only texts as keys");
+    bytes.extend(checksum(&bytes, owner));
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+pub(super) fn unseal<T: DeserializeOwned>(text: &str, owner: &str) -> Option<T> {
+    if text.len() > BYTES_MAX {
+        return None;
+    }
+    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let (json, found) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+    if checksum(json, owner) != *found {
+        return None;
+    }
+    serde_json::from_slice(json).ok()
 }
 
 fn checksum(json: &[u8], owner: &str) -> [u8; CHECKSUM_BYTES] {

@@ -17,10 +17,15 @@ pub(super) const TAKES_ALL: &str = "a Vec takes everything";
 pub(super) fn pipeline(
     out: &mut Vec<u8>,
     baton: Option<&str>,
+    ticket: Option<&str>,
     responses: &[HranaResponse],
     spill: Spill<'_>,
 ) {
     push_head(out, baton);
+    if let Some(ticket) = ticket {
+        out.extend(br#","ticket":"#);
+        push_string(out, ticket);
+    }
     out.extend(br#","results":"#);
     push_array(out, responses, |out, response| push_response(out, response, spill));
     out.push(b'}');

@@ -8,6 +8,7 @@
 //! | `closing` | errors for what a request loses by closing its session |
 //! | `lost_pragmas` | who has turned foreign keys off in a session that has closed |
 //! | `commits` | whether a request, or an earlier attempt, may have committed |
+//! | `tickets` | tells a client what a batch has committed after its response was lost |
 //! | `baton` | the token that names a session between two requests |
 //! | `forwarded` | ends the transactions that a stopping node has forwarded |
 //! | `encode` | response bodies |
@@ -25,9 +26,11 @@ mod lost_pragmas;
 pub(super) mod parse;
 pub(super) mod routes;
 mod stream;
+mod tickets;
 
 #[cfg(any(test, fuzzing))]
 pub(super) use baton::Baton;
 pub(super) use baton::UsedBatons;
 pub(super) use forwarded::ForwardedSessions;
 pub(super) use lost_pragmas::LostPragmas;
+pub(super) use tickets::Tickets;

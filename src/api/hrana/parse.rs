@@ -44,6 +44,18 @@ pub(in crate::api) enum HranaEndpoint {
 pub(in crate::api) struct Pipeline {
     pub(in crate::api) baton: Option<String>,
     pub(in crate::api) requests: Vec<HranaRequest>,
+    pub(super) ticket: TicketUse,
+}
+
+/// What a body has to do with a ticket. All but `None` ask for a new one.
+#[derive(PartialEq, Eq)]
+pub(super) enum TicketUse {
+    None,
+    Wanted,
+    /// The batch runs only if the leader accepts this ticket.
+    Redeem(String),
+    /// The body only asks what the batch with this ticket has committed.
+    Outcome(String),
 }
 
 pub(in crate::api) enum HranaRequest {
@@ -84,6 +96,8 @@ pub(in crate::api) enum BadHranaBody {
     LaterStep(usize),
     #[error("close must be the last request")]
     AfterClose,
+    #[error("only one of requests, ticket and outcome_of may be given")]
+    TicketWithRequests,
 }
 
 /// The memory that a body takes until it is answered.
@@ -96,8 +110,22 @@ pub(in crate::api) fn parse(
     body: &[u8],
     endpoint: HranaEndpoint,
 ) -> Result<Pipeline, BadHranaBody> {
-    let WireBody { baton, requests, stmt, batch } = serde_json::from_slice(body)?;
+    let WireBody { baton, requests, stmt, batch, wants_ticket, ticket, outcome_of } =
+        serde_json::from_slice(body)?;
+    let ticket = match (ticket, outcome_of) {
+        _ if endpoint != HranaEndpoint::Pipeline => TicketUse::None,
+        (None, None) if wants_ticket == Some(true) => TicketUse::Wanted,
+        (None, None) => TicketUse::None,
+        (Some(ticket), None) if requests.is_none() => TicketUse::Redeem(ticket),
+        (None, Some(ticket)) if requests.as_ref().is_none_or(Vec::is_empty) => {
+            TicketUse::Outcome(ticket)
+        }
+        _ => return Err(BadHranaBody::TicketWithRequests),
+    };
     let requests = match endpoint {
+        HranaEndpoint::Pipeline if matches!(ticket, TicketUse::Redeem(_)) => {
+            vec![check_batch(batch)?, HranaRequest::GetAutocommit]
+        }
         HranaEndpoint::Pipeline => {
             let requests = requests.ok_or(BadHranaBody::Missing("requests"))?;
             requests.into_iter().map(WireRequest::check).collect::<Result<_, _>>()?
@@ -109,7 +137,7 @@ pub(in crate::api) fn parse(
     if requests.iter().rev().skip(1).any(|request| matches!(request, HranaRequest::Close)) {
         return Err(BadHranaBody::AfterClose);
     }
-    Ok(Pipeline { baton, requests })
+    Ok(Pipeline { baton, requests, ticket })
 }
 
 #[derive(Deserialize)]
@@ -118,6 +146,9 @@ struct WireBody {
     requests: Option<Vec<WireRequest>>,
     stmt: Option<WireStatement>,
     batch: Option<WireBatch>,
+    wants_ticket: Option<bool>,
+    ticket: Option<String>,
+    outcome_of: Option<String>,
 }
 
 #[derive(Deserialize)]

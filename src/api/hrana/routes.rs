@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 
 use super::commits::IN_DOUBT;
 use super::lost_pragmas::ClientKind;
-use super::parse::{self, HranaEndpoint, Pipeline};
+use super::parse::{self, HranaEndpoint, Pipeline, TicketUse};
 use super::stream::{HranaCaller, HranaResponse, PipelineError, PipelineResponse};
 use super::{cursor, encode, forwarded};
 use crate::api::VERSION;
@@ -125,31 +125,49 @@ pub(in crate::api) fn serve(call: &mut RouteCall<'_, '_>, endpoint: HranaEndpoin
     let BufferedBody { bytes, held } = call.body()?;
     caller.held = held;
     let sent = (bytes.as_slice(), endpoint);
-    let (baton, responses) =
-        run_body(call, sent, &mut caller).or_else(|reply| as_results(reply, sent, &mut caller))?;
+    let ((baton, responses), ticket) = run_body(call, sent, &mut caller)
+        .or_else(|reply| as_results(reply, sent, &mut caller).map(|response| (response, None)))?;
     let warnings = warnings::announce_all(caller.warnings);
     let mut reply = if endpoint == HranaEndpoint::Cursor {
         cursor::answer(caller, (baton, responses))
     } else {
-        answer(endpoint, baton, responses, (caller.held, caller.request_state.held))
+        answer(endpoint, (baton, responses), ticket, (caller.held, caller.request_state.held))
     };
     reply.headers.extend(warnings);
     Ok(call.served(reply))
 }
 
-/// Runs a body on this node. `Err` holds the final response, which may be the leader's success.
+/// Runs a body on this node, and returns its response with the next ticket. `Err` holds the final
+/// response, which may be the leader's success or the outcome of a ticket.
 fn run_body(
     call: &mut RouteCall<'_, '_>,
     sent: RawPipeline<'_>,
     caller: &mut HranaCaller<'_>,
-) -> Result<PipelineResponse, Reply> {
+) -> Result<(PipelineResponse, Option<String>), Reply> {
     let (body, _) = sent;
     if !call.node.is_leader() {
         forwarded::forward(call, body)?;
     }
     let pipeline = caller.parse(sent)?;
-    let failure = match caller.run_pipeline(pipeline) {
-        Ok(answered) => return Ok(answered),
+    let wants_ticket = pipeline.ticket != TicketUse::None;
+    let result = match &pipeline.ticket {
+        TicketUse::None | TicketUse::Wanted => caller.run_pipeline(pipeline),
+        TicketUse::Redeem(ticket) => caller.redeem_ticket(ticket).and_then(|ticket| {
+            caller.request_state.ticket = Some(ticket);
+            let result = caller.run_pipeline(pipeline);
+            caller.request_state.ticket = None;
+            result
+        }),
+        TicketUse::Outcome(ticket) => match caller.ticket_outcome(ticket) {
+            Ok(outcome) => {
+                let reply = reply::bytes(outcome.to_string().into_bytes());
+                return Err(call.served(reply.with("Content-Type", JSON)));
+            }
+            Err(error) => Err(error),
+        },
+    };
+    let failure = match result {
+        Ok(answered) => return Ok((answered, wants_ticket.then(|| caller.issue_ticket()))),
         Err(PipelineError::Refused(failure)) => return Err(failed(400, &failure)),
         Err(PipelineError::SessionLost(code, failure)) => {
             return Err(failed(400, &failure).with_code(code));
@@ -177,6 +195,9 @@ fn as_results(
         return Err(reply);
     };
     let Ok(pipeline) = caller.parse(sent) else { return Err(reply) };
+    if matches!(pipeline.ticket, TicketUse::Redeem(_) | TicketUse::Outcome(_)) {
+        return Err(reply);
+    }
     let said = String::from_utf8_lossy(said).trim_end().to_owned();
     if !reply.is_of_unknown_outcome() && caller.may_repeat_commit(&pipeline) {
         let said = format!("{IN_DOUBT}, and this one has not run: {said}");
@@ -214,6 +235,7 @@ fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<Hrana
     let request_state = ClientRequestState {
         sender: SessionClient { user, recorded, address: request.peer },
         baton: None,
+        ticket: None,
         may_write,
         sees_autocommit: request.path.starts_with("/v3/"),
         gone: call.gone(),
@@ -293,8 +315,8 @@ fn with_outcome(failure: errors::ApiError, has_committed: bool) -> errors::ApiEr
 
 fn answer(
     endpoint: HranaEndpoint,
-    baton: Option<String>,
-    responses: Vec<HranaResponse>,
+    (baton, responses): PipelineResponse,
+    ticket: Option<String>,
     held: (Reservation, Option<Reservation>),
 ) -> Reply {
     if let (
@@ -316,7 +338,7 @@ fn answer(
             (HranaEndpoint::Execute | HranaEndpoint::Batch, [first, ..]) => {
                 encode::alone(&mut out, first, spill);
             }
-            (_, all) => encode::pipeline(&mut out, baton.as_deref(), all, spill),
+            (_, all) => encode::pipeline(&mut out, baton.as_deref(), ticket.as_deref(), all, spill),
         }
         if is_lost { Err(ErrorKind::ConnectionAborted.into()) } else { Ok(out) }
     }));

@@ -109,7 +109,7 @@ impl HranaCaller<'_> {
         &mut self,
         pipeline: Pipeline,
     ) -> Result<PipelineResponse, PipelineError> {
-        let Pipeline { baton, requests } = pipeline;
+        let Pipeline { baton, requests, .. } = pipeline;
         let Api { node, settings, used_batons, .. } = self.api;
         // This keeps the session, so that the client can send less at a time.
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
@@ -141,7 +141,7 @@ impl HranaCaller<'_> {
     /// So for knex, a single statement fails by itself outside a transaction too.
     pub(super) fn answer_unserved(
         &mut self,
-        Pipeline { baton, requests }: Pipeline,
+        Pipeline { baton, requests, .. }: Pipeline,
         said: &str,
         may_have_run: bool,
     ) -> Option<PipelineResponse> {
@@ -170,12 +170,12 @@ impl HranaCaller<'_> {
     }
 
     /// Whether only a leader can tell that an earlier attempt has not committed.
-    pub(super) fn may_repeat_commit(&self, Pipeline { baton, requests }: &Pipeline) -> bool {
+    pub(super) fn may_repeat_commit(&self, Pipeline { baton, requests, .. }: &Pipeline) -> bool {
         let baton = baton.as_ref().and_then(|text| Baton::decode(text, &self.owner()));
         baton.is_some_and(|baton| commits::commit_writes(&baton, requests))
     }
 
-    fn owner(&self) -> String {
+    pub(super) fn owner(&self) -> String {
         let user = self.request_state.sender.user.as_deref().unwrap_or("*");
         format!("{} {user}", self.api.node.cluster_name())
     }
@@ -198,7 +198,8 @@ impl HranaCaller<'_> {
         if let Some(session) = self.api.node.take_session(kept.key, user) {
             return Ok(session);
         }
-        if commits::commit_writes(&baton, requests) {
+        // A client with tickets repeats only what has not committed.
+        if self.request_state.ticket.is_none() && commits::commit_writes(&baton, requests) {
             commits::check_uncommitted(&self.api.node, &baton, self.api.settings.apply_timeout)
                 .map_err(PipelineError::Session)?;
         }

@@ -11,6 +11,7 @@ use crate::db::session_reader::RowStream;
 use crate::node::messages::WriterOrder;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::{Allowance, AnswerReceiver, Level, ProposeError, ReadError};
+use crate::node::sessions::receipt::{self, CommitReceipt, TicketOutcome};
 use crate::node::sessions::request::SessionRequest;
 use crate::node::sessions::session::{
     BatchProgress, BatchWait, ClientRequestState, Session, SessionError,
@@ -20,9 +21,13 @@ use crate::node::sessions::write_lease::SessionLimits;
 use crate::node::shared::LeaseHolder;
 use crate::raft::{Index, Term};
 use crate::stats;
+use crate::storage::Entry;
 
 /// Bounds the time of a search for a commit. A client repeats a request within seconds.
 const SEARCHED_BYTES_MAX: usize = 64 << 20;
+
+/// The same for a ticket. Its search must reach the end, and covers the time that its batch waited.
+const RECEIPT_SEARCH_BYTES_MAX: usize = 1 << 30;
 
 /// The sessions, for `/status`.
 pub(crate) struct SessionsStatus {
@@ -67,23 +72,12 @@ impl Handle {
     pub(crate) fn has_committed(
         &self,
         baton: u64,
-        (term, applied): (Term, Index),
+        position: (Term, Index),
         wait_max: Duration,
     ) -> Result<Option<bool>, ReadError> {
-        let last = if term == self.term() {
-            // That request may still be on its way to the log.
-            self.log_read(&[], wait_max)?
-        } else {
-            self.await_leader(Level::Linearizable, wait_max)?;
-            self.inner.shared.writer.applied()
-        };
         let (recorded, mut bytes) = (recorded_baton(baton), 0);
-        for index in applied.saturating_add(1)..=last {
-            let Ok(entry) = self.inner.log.read(index) else { return Ok(None) };
-            // A session does not outlive its term.
-            if entry.id.term > term {
-                break;
-            }
+        for entry in self.settled_entries(position, wait_max)? {
+            let Some(entry) = entry else { return Ok(None) };
             if memchr::memmem::rfind(&entry.body, recorded.as_bytes()).is_some() {
                 return Ok(Some(true));
             }
@@ -93,6 +87,53 @@ impl Handle {
             }
         }
         Ok(Some(false))
+    }
+
+    /// Searches the log for the commits of the ticket that was issued at this position. The caller
+    /// must have made sure that its batch neither runs nor can start on this node.
+    pub(crate) fn find_receipts(
+        &self,
+        ticket_id: u64,
+        position: (Term, Index),
+        wait_max: Duration,
+    ) -> Result<TicketOutcome, ReadError> {
+        let prefix = format!("#{}", receipt::field_prefix(ticket_id));
+        let (mut receipts, mut bytes) = (Vec::new(), 0);
+        for entry in self.settled_entries(position, wait_max)? {
+            let Some(entry) = entry.filter(|_| bytes <= RECEIPT_SEARCH_BYTES_MAX) else {
+                return Ok(TicketOutcome::Unknown);
+            };
+            bytes += entry.body.len();
+            // A batch waits for each commit, so an entry holds at most one of its receipts.
+            if let Some(start) = memchr::memmem::rfind(&entry.body, prefix.as_bytes()) {
+                match CommitReceipt::decode(&entry.body[start + prefix.len()..]) {
+                    Some(receipt) => receipts.push(receipt),
+                    None => return Ok(TicketOutcome::Unknown),
+                }
+            }
+        }
+        let receipt = receipts.into_iter().reduce(CommitReceipt::followed_by);
+        Ok(receipt.map_or(TicketOutcome::NotCommitted, TicketOutcome::Committed))
+    }
+
+    /// Waits until the proposals of a term are committed or lost, and returns its entries after
+    /// `applied`. An item is `None` if the log no longer has that entry.
+    fn settled_entries(
+        &self,
+        (term, applied): (Term, Index),
+        wait_max: Duration,
+    ) -> Result<impl Iterator<Item = Option<Entry>>, ReadError> {
+        let last = if term == self.term() {
+            // A request may still be on its way to the log.
+            self.log_read(&[], wait_max)?
+        } else {
+            self.await_leader(Level::Linearizable, wait_max)?;
+            self.inner.shared.writer.applied()
+        };
+        let entries = (applied.saturating_add(1)..=last).map(|at| self.inner.log.read(at).ok());
+        // Neither a session nor a ticket outlives its term.
+        Ok(entries
+            .take_while(move |entry| entry.as_ref().is_none_or(|entry| entry.id.term <= term)))
     }
 
     /// Rolls back the waiting transactions that have this mark. Returns their number.

@@ -7,6 +7,7 @@
 //! | `batch` | how far a batch of statements has got, and what it waits for |
 //! | `request_state` | the permissions, limits and memory of one request |
 //! | `request` | a call on its way to the writer, and the token of a write transaction |
+//! | `receipt` | what an entry records for a client whose response may get lost |
 //! | `write_lease` | how long a transaction may hold the write lease; pure |
 //! | `listing`, `killed` | a session in the list of running work, and what a kill does to it |
 //! | `table` | the sessions that wait for their next request on the leader |
@@ -26,6 +27,7 @@ mod batch;
 mod killed;
 mod listing;
 mod reading;
+pub(super) mod receipt;
 pub(super) mod request;
 mod request_state;
 pub(super) mod session;

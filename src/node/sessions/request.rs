@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use super::receipt::{ActiveTicket, CommitReceipt};
 use crate::command::Asked;
-use crate::command::sender::WriteSender;
-use crate::db::calls::{CallResult, SessionCall};
+use crate::command::sender::{WriteSender, insert_record};
+use crate::db::calls::{CallEnd, CallResult, SessionCall};
 use crate::db::locks::SeenLocks;
 use crate::db::session::StepError;
 use crate::os;
@@ -18,6 +19,7 @@ pub(in crate::node) struct SessionRequest {
     pub(in crate::node) recorded_bytes: usize,
     pub(in crate::node) token: Arc<TransactionToken>,
     pub(super) baton: Option<u64>,
+    pub(in crate::node) ticket: Option<Arc<ActiveTicket>>,
     /// The last change that the transaction's snapshot holds, if it has read one.
     pub(in crate::node) read_at: Option<EntryId>,
     /// The locks of that snapshot.
@@ -39,13 +41,20 @@ impl SessionRequest {
         called.as_ref().map_or(0, |called| called.results.bytes - self.call.results.bytes)
     }
 
-    /// Takes the statements for the log entry, and adds their sender.
+    /// Takes the statements for the log entry, and adds their sender and the receipt of a commit.
     pub(in crate::node) fn take_asked(&self) -> Asked {
-        let asked = os::lock(&self.called).as_mut().map(|called| std::mem::take(&mut called.asked));
+        let mut called = os::lock(&self.called);
+        let asked = called.as_mut().map(|called| std::mem::take(&mut called.asked));
         let mut asked = asked.unwrap_or_default();
         let nobody = WriteSender::default();
         let sender = self.token.sender.recorded.as_ref().unwrap_or(&nobody);
         sender.append_with(self.baton, &mut asked.payload);
+        if let (Some(ticket), Some(called)) = (&self.ticket, &*called)
+            && called.end == CallEnd::Committed
+        {
+            let receipt = CommitReceipt::new(&self.call, called);
+            insert_record(&mut asked.payload, &receipt.encode(ticket.id));
+        }
         asked
     }
 }

@@ -1,7 +1,9 @@
 //! The permissions, limits and memory of one request of a session.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::receipt::ActiveTicket;
 use super::request::SessionClient;
 use crate::db::readers::Gone;
 use crate::db::session_step::ResultBudget;
@@ -15,6 +17,7 @@ pub(crate) struct ClientRequestState {
     pub(crate) sender: SessionClient,
     /// The nonce of its baton, if it continues a transaction. The log keeps it with the commit.
     pub(crate) baton: Option<u64>,
+    pub(crate) ticket: Option<Arc<ActiveTicket>>,
     pub(crate) may_write: bool,
     /// Whether its protocol lets the client ask if a transaction is open.
     pub(crate) sees_autocommit: bool,

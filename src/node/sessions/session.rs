@@ -350,7 +350,8 @@ impl Session {
         let (recorded_bytes, token) = (call.recorded_bytes(), token.unwrap_or_else(new));
         let locks = self.reader().map(SessionReader::seen_locks).unwrap_or_default();
         let (baton, called) = (request_state.baton, Mutex::new(None));
-        SessionRequest { call, recorded_bytes, token, baton, read_at, locks, called }
+        let ticket = request_state.ticket.clone();
+        SessionRequest { call, recorded_bytes, token, baton, ticket, read_at, locks, called }
     }
 
     /// Takes in the writer's answer to a request.

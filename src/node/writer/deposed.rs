@@ -61,6 +61,15 @@ impl Writer {
         self.refuse_as_deposed(requests);
     }
 
+    /// Refuses the requests whose tickets are of an earlier term, because another leader may have
+    /// told their clients that they have not committed.
+    pub(super) fn refuse_expired_tickets(&self, requests: &mut Vec<WriterRequest>) {
+        let current_term = || self.shared.consensus.with_raft(|view| view.term);
+        self.refuse_as_deposed(requests.extract_if(.., |request| {
+            request.ticket_term().is_some_and(|term| term != current_term())
+        }));
+    }
+
     pub(super) fn refuse_as_deposed(&self, requests: impl IntoIterator<Item = WriterRequest>) {
         for request in requests {
             request.refuse(&self.shared, ProposeError::NotLeader);

@@ -205,6 +205,10 @@ impl Writer {
 
     /// Runs requests and proposes their entry. Returns whether some did not fit into it.
     pub(super) fn run_together(&mut self, mut requests: Vec<WriterRequest>) -> bool {
+        self.refuse_expired_tickets(&mut requests);
+        if requests.is_empty() {
+            return false;
+        }
         for request in &mut requests {
             request.stamp = self.shared.next_stamp(&mut self.seed);
         }
@@ -379,10 +383,12 @@ impl Writer {
         }
         let results = ran.iter().map(ExecutedRequest::bytes).sum();
         let (_memory, under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
+        let ticket_terms = ran.iter().filter_map(|ran| ran.request.ticket_term());
+        let required_term = ticket_terms.chain(self.required_term).min();
         let reply = ReplyTo::Each(ExecutedBatch {
             ran,
             under_way: Some(under_way),
-            required_term: self.required_term,
+            required_term,
             is_outdated: false,
             _memory,
         });
