@@ -31,6 +31,12 @@ class Relay(socketserver.ThreadingTCPServer):
         # A request with these bytes runs, but `instead` takes the place of its response.
         self.drop_response: bytes | None = None
         self.instead = b""
+        # Runs before the client learns that its request or response is dropped.
+        self.after_drop: Callable[[], object] = lambda: None
+        # The body of the last dropped request.
+        self.dropped = b""
+        # Whether the node appears to be of a release without tickets.
+        self.hides_tickets = False
         # A request with these bytes is sent twice, and gets the second response.
         self.repeat: bytes | None = None
         # The connection breaks after this many more bytes of responses.
@@ -53,8 +59,12 @@ class Relay(socketserver.ThreadingTCPServer):
     def pass_request(self, client: socket.socket, node: socket.socket) -> bool:
         piece = client.recv(1 << 16)
         if self.drop_request and self.drop_request in piece:
-            self.drop_request = None
+            self.drop_request, self.dropped = None, piece.rpartition(b"\r\n\r\n")[2]
+            self.after_drop()
             return False
+        if self.hides_tickets:
+            for key in (b"wants_ticket", b"ticket", b"outcome_of"):
+                piece = piece.replace(b'"%b":' % key, b'"%b":' % key.upper())
         if self.repeat and self.repeat in piece:
             self.repeat = None
             body = piece.rpartition(b"\r\n\r\n")[2]
@@ -64,6 +74,7 @@ class Relay(socketserver.ThreadingTCPServer):
         if self.drop_response and self.drop_response in piece:
             self.drop_response = None
             node.recv(1 << 16)
+            self.after_drop()
             client.sendall(self.instead)
             return False
         return bool(piece)

@@ -272,6 +272,7 @@ class Cancellation(AsyncTest):
 class Unanswered(RelayTest, unittest.IsolatedAsyncioTestCase):
     async def test_begin_does_not_hide_the_unknown_outcome_of_a_cancelled_commit(self) -> None:
         may_continue = threading.Event()
+        self.relay.hides_tickets = True
         async with aiosqlite.connect(self.relay.url, isolation_level=None) as db:
             await db.execute("BEGIN")
             await db.execute(INSERT, [1])

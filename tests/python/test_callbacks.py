@@ -101,6 +101,11 @@ class Callbacks(RelayTest):
         rows = [self.db.execute(sql).fetchall() for sql in sums + comparisons]
         self.assertEqual(rows, [[(None,)], [], [], []])
 
+    def test_none_removes_a_function(self) -> None:
+        self.db.create_function("lower", 1, str.lower)
+        self.db.create_function("lower", 1, None)
+        self.assertEqual(self.db.execute("SELECT lower('A')").fetchall(), [("a",)])
+
     def test_another_number_of_arguments_is_another_function(self) -> None:
         self.db.create_function("lower", 2, lambda text, locale: text)
         self.assertEqual(self.db.execute("SELECT lower('A')").fetchall(), [("a",)])

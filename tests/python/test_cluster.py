@@ -9,6 +9,7 @@ import sqlite3
 import threading
 import unittest
 import uuid
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from unittest import mock
@@ -18,6 +19,12 @@ from support import DEADLINE_SECONDS, Cluster, eventually, shared_node
 
 THREADS = 16
 ACCOUNTS = 10
+
+# No key hides a row that is written twice.
+TABLES = f"""CREATE TABLE transfers (name, payer, payee, amount);
+    CREATE TABLE notes (name);
+    CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance);
+    INSERT INTO accounts SELECT value - 1, 0 FROM generate_series(1, {ACCOUNTS})"""
 
 UNEXPLAINED = """SELECT id FROM accounts WHERE balance !=
     (SELECT total(amount) FROM transfers WHERE payee = accounts.id) -
@@ -53,7 +60,8 @@ class Transfers(unittest.TestCase):
         self.is_over = threading.Event()
         self.done: list[str] = []
         self.lost: list[str] = []
-        self.unknown: list[str] = []
+        self.notes: list[str] = []
+        self.row_ids: dict[str, int | None] = {}
 
     def transfer(self, db: quorlite.Connection, name: str) -> None:
         payer, payee = random.sample(range(ACCOUNTS), 2)
@@ -69,43 +77,61 @@ class Transfers(unittest.TestCase):
             self.done.append(name)
         except quorlite.TransactionLost:
             self.lost.append(name)
-        except quorlite.OutcomeUnknown:
-            self.unknown.append(name)
 
-    def keep_transferring(self, cluster: Cluster) -> None:
+    def write_notes(self, db: quorlite.Connection) -> None:
+        """Writes outside a transaction in each way, none of which may raise."""
+        names = [uuid.uuid4().hex for _ in range(6)]
+        insert = "INSERT INTO notes VALUES (?)"
+        db.isolation_level = None
+        cursor = db.execute(insert, [names[0]])
+        self.assertEqual(cursor.rowcount, 1)
+        self.row_ids[names[0]] = cursor.lastrowid
+        [[self.row_ids[names[1]]]] = db.execute(f"{insert} RETURNING rowid", [names[1]])
+        self.assertEqual(db.executemany(insert, [[names[2]], [names[3]]]).rowcount, 2)
+        db.executescript(f"""INSERT INTO notes VALUES ('{names[4]}');
+            BEGIN; INSERT INTO notes VALUES ('{names[5]}'); COMMIT""")
+        self.notes.extend(names)
+
+    def keep_writing(self, cluster: Cluster, makes_transfers: bool) -> None:
         url = ",".join(random.sample(cluster.addresses, 3))
         with closing(quorlite.connect(url, failover_timeout=DEADLINE_SECONDS)) as db:
             db.execute("PRAGMA foreign_keys = ON")
             while not self.is_over.is_set():
-                self.transfer(db, uuid.uuid4().hex)
+                if makes_transfers:
+                    self.transfer(db, uuid.uuid4().hex)
+                else:
+                    self.write_notes(db)
             self.assertEqual(db.execute("PRAGMA foreign_keys").fetchall(), [(1,)])
 
     def await_transfers(self) -> None:
         count = len(self.done) + THREADS
         eventually(lambda: len(self.done) >= count)
 
-    def create_tables(self, db: quorlite.Connection) -> bool:
-        try:
-            # No key hides a transfer that is written twice.
-            db.executescript(f"""
-                CREATE TABLE IF NOT EXISTS transfers (name, payer, payee, amount);
-                CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance);
-                REPLACE INTO accounts SELECT value - 1, 0 FROM generate_series(1, {ACCOUNTS})""")
-        except quorlite.OutcomeUnknown:
-            return False
-        return True
-
     def test_none_is_lost_doubled_or_half_done(self) -> None:
         kills = int(os.getenv("KILLS", "2"))
         copy = sqlite3.connect(":memory:")
         self.addCleanup(copy.close)
         with Cluster(3, flags=()) as cluster, closing(cluster.connect()) as db:
-            eventually(lambda: self.create_tables(db))
-            with ThreadPoolExecutor(THREADS) as pool:
-                clients = [pool.submit(self.keep_transferring, cluster) for _ in range(THREADS)]
+            db.executescript(TABLES)
+            ask = quorlite._tickets.Tickets.outcome
+            outcomes: list[str] = []
+
+            def count_outcome(tickets: quorlite._tickets.Tickets, ticket: str) -> object:
+                outcome = ask(tickets, ticket)
+                outcomes.append(outcome["type"])
+                return outcome
+
+            counting = mock.patch.object(quorlite._tickets.Tickets, "outcome", count_outcome)
+            with counting, ThreadPoolExecutor(THREADS) as pool:
+                clients = [
+                    pool.submit(self.keep_writing, cluster, n % 2 == 0) for n in range(THREADS)
+                ]
                 try:
                     for _ in range(kills):
                         self.await_transfers()
+                        # A client ends early only by an error, such as OutcomeUnknown.
+                        if any(client.done() for client in clients):
+                            break
                         cluster.kill_leader()
                     self.await_transfers()
                 finally:
@@ -115,9 +141,12 @@ class Transfers(unittest.TestCase):
             db.backup(copy)
         names = [name for (name,) in copy.execute("SELECT name FROM transfers")]
         self.assertEqual(len(names), len(set(names)))
-        self.assertEqual(set(names) - set(self.unknown), set(self.done))
+        self.assertEqual(set(names), set(self.done))
+        notes = copy.execute("SELECT name, rowid FROM notes ORDER BY name").fetchall()
+        self.assertEqual([name for name, _ in notes], sorted(self.notes))
+        self.assertEqual(self.row_ids.items() - set(notes), set())
         self.assertEqual(copy.execute(UNEXPLAINED).fetchall(), [])
         print(
             f"{kills} kills: {len(self.done)} committed, {len(self.lost)} rolled back, "
-            f"{len(self.unknown)} unknown, of which {len(names) - len(self.done)} committed"
+            f"{len(notes)} rows outside transactions; lookups: {dict(Counter(outcomes))}"
         )

@@ -42,6 +42,10 @@ class FailureTest(RelayTest):
         with db:
             db.execute(INSERT, [9])
 
+    def connect_without_tickets(self) -> None:
+        self.relay.hides_tickets = True
+        self.db = self.connect(self.relay.url)
+
     def lose_a_response(self) -> None:
         self.relay.drop_response = b"SELECT 42"
         self.assertEqual(self.db.execute("SELECT 42").fetchall(), [(42,)])
@@ -86,6 +90,7 @@ class Broken(FailureTest):
             self.assertRaises(TransactionLost, self.lose_a_response)
             self.assertRaises(TransactionLost, self.db.execute, "BEGIN")
             self.assertRaises(TransactionLost, commit)
+            self.assertRaisesRegex(sqlite3.Error, "syntax", self.db.execute, "BEGIN bogus")
             self.assertRaises(TransactionLost, self.db.execute, INSERT, [2])
             self.assertRaises(TransactionLost, self.db.execute, "SAVEPOINT s")
             self.db.execute("BEGIN IMMEDIATE")
@@ -93,7 +98,8 @@ class Broken(FailureTest):
             commit()
         self.assertEqual(self.committed(), [3, 3])
 
-    def test_an_unanswered_commit_stays_unknown(self) -> None:
+    def test_without_tickets_an_unanswered_commit_stays_unknown(self) -> None:
+        self.connect_without_tickets()
         for begin, commit in (("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")):
             self.db.execute(begin)
             self.db.execute(INSERT, [1])
@@ -103,7 +109,8 @@ class Broken(FailureTest):
             self.assert_failed_until_rollback(OutcomeUnknown)
         self.assertEqual(self.committed(), [1, 1, 9, 9])
 
-    def test_no_unanswered_write_is_repeated(self) -> None:
+    def test_without_tickets_no_unanswered_write_is_repeated(self) -> None:
+        self.connect_without_tickets()
         self.relay.instead = b"HTTP/1.1 503 Proxy\r\nContent-Length: 0\r\n\r\n"
         for script in (
             "INSERT INTO t VALUES (1)",
@@ -117,7 +124,8 @@ class Broken(FailureTest):
             self.db.rollback()
         self.assertEqual(self.committed(), [1, 2, 3, 4])
 
-    def test_a_write_that_a_proxy_has_repeated_is_unknown(self) -> None:
+    def test_without_tickets_a_write_that_a_proxy_has_repeated_is_unknown(self) -> None:
+        self.connect_without_tickets()
         self.db.execute(INSERT, [1])
         self.relay.repeat = b"COMMIT"
         self.assert_failed_until_rollback(OutcomeUnknown)

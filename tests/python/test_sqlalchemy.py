@@ -132,9 +132,7 @@ class Pools(unittest.TestCase):
                 cluster.kill_leader()
                 with self.assertRaises(sa.exc.DatabaseError) as lost:
                     busy.commit()
-                self.assertIsInstance(
-                    lost.exception.orig, (quorlite.TransactionLost, quorlite.OutcomeUnknown)
-                )
+                self.assertIsInstance(lost.exception.orig, quorlite.TransactionLost)
                 with self.assertRaises(sa.exc.OperationalError):
                     temporary.exec_driver_sql("SELECT * FROM scratch")
             for _ in range(3):

@@ -12,6 +12,7 @@
 | `_control`    | when transactions begin and end; batches and threads      |
 | `_callbacks`  | refuses statements that use functions written in Python   |
 | `_session`    | what is retried, what is lost, and what is unknown        |
+| `_tickets`    | asks the leader what an unanswered request has committed  |
 | `_context`    | what a session carries from one transaction to the next   |
 | `_hrana`      | the bodies of requests and responses                      |
 | `_download`   | receives a large result while the program reads it        |

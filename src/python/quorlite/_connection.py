@@ -250,10 +250,13 @@ class Connection(_Base):
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
     ) -> None:
-        """Registers the name. A statement that uses the function raises NotSupportedError."""
+        """Registers the name, or removes it for None. Using it raises NotSupportedError."""
         control = self._usable()
         with control.turn():
-            control.callbacks.add_function(name, narg)
+            if func is None:
+                control.callbacks.remove_function(name, narg)
+            else:
+                control.callbacks.add_function(name, narg)
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any]) -> None:
         """Registers the name. A statement that uses the aggregate raises NotSupportedError."""
@@ -262,13 +265,8 @@ class Connection(_Base):
     def create_window_function(
         self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None, /
     ) -> None:
-        """Like `create_aggregate()`, except that None removes the registration."""
-        control = self._usable()
-        with control.turn():
-            if aggregate_class is None:
-                control.callbacks.remove_function(name, num_params)
-            else:
-                control.callbacks.add_function(name, num_params)
+        """Like `create_aggregate()`."""
+        Connection.create_function(self, name, num_params, aggregate_class)
 
     def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
         """Registers the name, or removes it for None. Using it raises NotSupportedError."""

@@ -40,6 +40,11 @@ class Context:
             self.is_temporary_in_doubt = True
             self.has_temporary |= not is_in_transaction
 
+    def assume_temporary(self) -> None:
+        """Settles a doubt about temporary objects when their session can no longer be asked."""
+        self.has_temporary |= self.is_temporary_in_doubt
+        self.is_temporary_in_doubt = False
+
     def end_session(self) -> None:
         self._is_temporary_lost = self.has_temporary
         self._lost_counters = set(self._used_counters)

@@ -94,8 +94,7 @@ class Control:
                 self._is_begin_due = False
                 return self.run(steps[1:], may_begin) if steps[1:] else Answer(None)
             if first.verb == "BEGIN" and session.has_commit_failed:
-                session.rollback()
-                self._is_begin_due = False
+                return self._begin_after_loss(steps, may_begin)
             self.callbacks.check(steps[0])
             if session.is_in_transaction:
                 answer = self._run_inside(steps)
@@ -138,6 +137,19 @@ class Control:
             if not self.is_closed:
                 self.is_closed = True
                 self.session.close()
+
+    def _begin_after_loss(self, steps: Sequence[Step], may_begin: bool) -> Answer:
+        """Ends a failed transaction by BEGIN, unless that fails too."""
+        session, loss = self.session, self.session.loss
+        session.rollback()
+        self._is_begin_due = False
+        try:
+            answer = self.run(steps[:1], may_begin)
+        except BaseException:
+            if loss and not session.is_in_transaction:
+                session.restore_loss(loss)
+            raise
+        return self.run(steps[1:], may_begin) if steps[1:] else answer
 
     def _begin_and_run(self, mode: str, steps: Sequence[Step]) -> Answer:
         """Returns the answer to the steps, without the result of BEGIN."""

@@ -25,6 +25,7 @@ LOST = "TRANSACTION_LOST"
 UNKNOWN = "OUTCOME_UNKNOWN"
 UNAVAILABLE = "UNAVAILABLE"
 NOT_SUPPORTED = "NOT_SUPPORTED"
+RESULT_LOST = "RESULT_LOST"
 
 # Any other code is an OperationalError.
 _CLASSES: dict[str, type[sqlite3.Error]] = {
@@ -32,6 +33,7 @@ _CLASSES: dict[str, type[sqlite3.Error]] = {
     "TRANSACTION_TIMEOUT": TransactionLost,
     UNKNOWN: OutcomeUnknown,
     NOT_SUPPORTED: sqlite3.NotSupportedError,
+    RESULT_LOST: sqlite3.DatabaseError,
     "REQUEST_TOO_LARGE": sqlite3.DataError,
     "SQL_MANY_STATEMENTS": sqlite3.ProgrammingError,
     "SQLITE_AUTH": sqlite3.DatabaseError,

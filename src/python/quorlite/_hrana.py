@@ -83,20 +83,32 @@ class Answer:
     rows: Rows | None = None
     # A cursor does not say.
     is_in_transaction: bool | None = None
+    ticket: str | None = None
+    # Whether it comes from the log. It then ends at the last commit, and its session is gone.
+    is_rebuilt: bool = False
 
 
 def cursor_body(baton: str | None, step: Step) -> bytes:
     return b'{"baton":%b,"batch":{"steps":[{%b}]}}' % (json.dumps(baton).encode(), step.encode())
 
 
-def pipeline_body(baton: str | None, steps: Sequence[Step]) -> bytes:
+def pipeline_body(baton: str | None, steps: Sequence[Step], ticket: str | None = None) -> bytes:
     """Each step runs only if the one before it has succeeded."""
     encoded = [b"{%b}" % step.encode() for step in steps[:1]]
     for before, step in enumerate(steps[1:]):
         encoded.append(b'{"condition":{"type":"ok","step":%d},%b}' % (before, step.encode()))
-    batch = b'{"type":"batch","batch":{"steps":[%b]}}' % b",".join(encoded)
-    parts = (json.dumps(baton).encode(), batch)
-    return b'{"baton":%b,"requests":[%b,{"type":"get_autocommit"}]}' % parts
+    batch = b'"batch":{"steps":[%b]}' % b",".join(encoded)
+    if ticket:
+        return b'{"baton":%b,"ticket":"%b",%b}' % (
+            json.dumps(baton).encode(),
+            ticket.encode(),
+            batch,
+        )
+    requests = b'[{"type":"batch",%b},{"type":"get_autocommit"}]' % batch
+    return b'{"baton":%b,"wants_ticket":true,"requests":%b}' % (
+        json.dumps(baton).encode(),
+        requests,
+    )
 
 
 def closing_body(baton: str) -> bytes:
@@ -108,6 +120,7 @@ def read_pipeline(link: Link) -> Answer:
     batch, state = (result["response"] for result in said["results"])
     results = list(filter(None, batch["result"]["step_results"]))
     answer = Answer(said["baton"], results, is_in_transaction=not state["is_autocommit"])
+    answer.ticket = said.get("ticket")
     if errors := list(filter(None, batch["result"]["step_errors"])):
         answer.failure = _failure_of(errors[-1])
     elif results and results[-1]["cols"]:

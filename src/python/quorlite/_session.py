@@ -4,8 +4,12 @@
 |------------------------|-----------------------|------------------------------------------|
 | has not run            | is sent again         | is sent again                            |
 | may have run           | is sent again         | is sent again: a used baton runs nothing |
-| may have committed     | `OutcomeUnknown`      | `OutcomeUnknown` until `rollback()`      |
+| may have committed     | is looked up          | is looked up                             |
+| cannot be looked up    | `OutcomeUnknown`      | `OutcomeUnknown` until `rollback()`      |
 | finds its session gone | gets a new session    | `TransactionLost` until `rollback()`     |
+
+The lookup (`_tickets`) gives either the results of the request or the certainty that it has not
+committed, in which case it is sent again.
 
 The caller holds the connection's lock, except for `interrupt`.
 """
@@ -18,16 +22,20 @@ import time
 import weakref
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Callable
 
-from . import _errors, _hrana
+from . import _errors, _hrana, _tickets
 from ._context import Context
 from ._download import Download, cut
 from ._errors import INTERRUPTED, LOCKED, LOST, UNAVAILABLE, UNKNOWN, Failure
-from ._hrana import Answer, Step
+from ._hrana import Answer, Entry, Step
 from ._nodes import PAUSE_SECONDS, Attempts, Nodes, Unserved
 from ._sql import Kind, Statement
 
 _REUSED = "BATON_REUSED"
+_BAD_REQUEST = "BAD_REQUEST"
+# A leader without tickets takes a request with one for malformed.
+_TICKET_REFUSED = (_tickets.EXPIRED, _BAD_REQUEST)
 _SESSION_GONE = ("BATON_INVALID", _REUSED, "STREAM_EXPIRED", LOST)
 
 # A kill misses a request that is still on its way. A signal handler cannot wait for its end.
@@ -38,6 +46,10 @@ _FIND_TEMPORARY = Step(
     Statement("SELECT 1 FROM temp.sqlite_schema WHERE name != 'sqlite_sequence' LIMIT 1"),
     wants_rows=True,
 )
+
+
+class _InDoubt(Unserved):
+    """A request may have committed, and no leader has told whether it has."""
 
 
 class Session:
@@ -53,6 +65,7 @@ class Session:
         self.has_commit_failed = False
         self._connect_seconds = min(connect_seconds, nodes.failover_seconds)
         self._baton: str | None = None
+        self._tickets = _tickets.Tickets(nodes)
         # Whether BEGIN has opened the transaction, so that no RELEASE commits it.
         self._has_begin = False
         self._running: Sequence[Step] | None = None
@@ -64,6 +77,13 @@ class Session:
         if self.loss:
             raise self.loss.exception()
         answer = self._exchange(steps, self.nodes.failover_seconds)
+        while answer.is_rebuilt and not answer.failure and (rest := steps[len(answer.results) :]):
+            if self._interrupted:
+                answer.failure = INTERRUPTED
+                break
+            # These steps began outside a transaction, and have committed nothing.
+            results, answer = answer.results, self._exchange(rest, self.nodes.failover_seconds)
+            answer.results = [*results, *answer.results]
         if self.context.is_temporary_in_doubt and not self.is_in_transaction:
             self._look_for_temporary()
         return answer
@@ -99,6 +119,11 @@ class Session:
         self.loss = None
         self.is_in_transaction = self.has_written = self.has_commit_failed = False
 
+    def restore_loss(self, loss: Failure) -> None:
+        """Undoes the `rollback()` of a transaction whose commit had reported this loss."""
+        self._lose(loss)
+        self.has_commit_failed = True
+
     def interrupt(self) -> None:
         self._end_downloads(INTERRUPTED)
         if steps := self._running:
@@ -107,6 +132,7 @@ class Session:
     def leave_to_parent(self) -> None:
         """Goes on in a child process, without a word on the parent's socket or session."""
         self._running = None
+        self._tickets.discard()
         self._forget()
         if self.is_in_transaction:
             self._lose(_errors.lost("it belongs to the parent process"))
@@ -142,9 +168,15 @@ class Session:
             self._running = steps
             answer = self._send(steps, may_commit, seconds)
             self._accept(steps, answer)
+            if answer.is_rebuilt:
+                self.context.assume_temporary()
+                self._abandon()
             return answer
         except Unserved as unserved:
-            raise self._give_up(steps, unserved.failure, was_open, may_commit).exception() from None
+            is_in_doubt = isinstance(unserved, _InDoubt)
+            raise self._give_up(
+                steps, unserved.failure, was_open, is_in_doubt
+            ).exception() from None
         except BaseException as error:
             failure = Failure(UNKNOWN, f"{type(error).__name__} has ended a request")
             self._give_up(steps, failure, was_open, may_commit)
@@ -173,35 +205,78 @@ class Session:
 
     def _send(self, steps: Sequence[Step], may_commit: bool, seconds: float) -> Answer:
         """Repeats a request as long as that is safe."""
-        attempts, may_have_run = Attempts(self.nodes), False
+        attempts, may_have_run, was_refused = Attempts(self.nodes), False, False
+
+        def may_try_again() -> bool:
+            patience = seconds if self.nodes.has_answered else self._connect_seconds
+            return self._interrupted is not steps and attempts.wait_for_next(patience)
+
         while True:
             if refusal := self.context.refusal(steps):
                 return Answer(self._baton, failure=refusal)
+            ticket = None
             try:
-                return self._attempt(steps, may_commit)
+                ticket = self._prepare(steps, may_commit)
+                return self._attempt(steps, may_commit, ticket)
             except Unserved as unserved:
-                code = unserved.failure.code
-                may_have_run |= code == UNKNOWN
-                if code == _REUSED and may_commit:
-                    why = "the request has arrived twice, perhaps through a proxy"
-                    raise Unserved(Failure(UNKNOWN, why)) from None
-                if code in _SESSION_GONE and not self.is_in_transaction:
-                    self._abandon()
-                elif code != UNAVAILABLE and (code != UNKNOWN or may_commit):
-                    raise
-                patience = seconds if self.nodes.has_answered else self._connect_seconds
-                if self._interrupted is steps or not attempts.wait_for_next(patience):
-                    if may_have_run:
-                        # An earlier attempt may have used the baton, and may hold the write lock.
-                        raise Unserved(unserved.failure._replace(code=UNKNOWN)) from None
-                    raise
+                failure = unserved.failure
+            code = failure.code
+            may_have_run |= code in (UNKNOWN, _tickets.USED)
+            if ticket and code in (UNKNOWN, _tickets.USED, *_TICKET_REFUSED):
+                if outcome := self._find_commit(ticket, failure, may_try_again):
+                    return self._tickets.rebuild_answer(self._baton, steps, outcome)
+                # A new leader refuses each connection's first ticket, which is no failure.
+                if code in _TICKET_REFUSED and not was_refused and self._interrupted is not steps:
+                    was_refused = True
+                    continue
+                if code == _BAD_REQUEST:
+                    raise Unserved(failure)
+                failure = failure._replace(code=UNAVAILABLE)
+            elif may_commit and not ticket and code in (UNKNOWN, _REUSED):
+                why = "the request has arrived twice, perhaps through a proxy"
+                raise _InDoubt(Failure(UNKNOWN, why) if code == _REUSED else failure)
+            elif code in _SESSION_GONE and not self.is_in_transaction:
+                self._abandon()
+            elif code not in (UNAVAILABLE, UNKNOWN):
+                raise Unserved(failure)
+            if not may_try_again():
+                # An earlier attempt may have used the baton, and may hold the write lock.
+                raise Unserved(failure._replace(code=UNKNOWN) if may_have_run else failure)
 
-    def _attempt(self, steps: Sequence[Step], may_commit: bool) -> Answer:
-        if self._baton is None and steps:
-            self._open()
+    def _find_commit(
+        self, ticket: str, failure: Failure, may_try_again: Callable[[], bool]
+    ) -> Entry | None:
+        """Returns what a request has committed, or None if it never will commit anything."""
+        while True:
+            try:
+                outcome = self._tickets.outcome(ticket)
+                if outcome["type"] == "committed":
+                    return outcome
+                if outcome["type"] == "not_committed":
+                    return None
+                why = "the leader cannot look it up in its log"
+                break
+            except Unserved as unserved:
+                why = unserved.failure.message
+                if unserved.failure.code not in (UNAVAILABLE, UNKNOWN) or not may_try_again():
+                    break
+        if failure.code in _TICKET_REFUSED:
+            # The request was refused. It has run only if a proxy has also sent it elsewhere.
+            return None
+        raise _InDoubt(Failure(UNKNOWN, f"{failure.message}, and then: {why}"))
+
+    def _prepare(self, steps: Sequence[Step], may_commit: bool) -> str | None:
+        """Opens a session if there is none, and returns the ticket for the steps."""
+        try:
+            if self._baton is None and steps:
+                self._open()
+            return self._tickets.take() if may_commit else None
+        except Unserved as unserved:
+            raise Unserved(_without_doubt(unserved.failure)) from None
+
+    def _attempt(self, steps: Sequence[Step], may_commit: bool, ticket: str | None) -> Answer:
         if len(steps) != 1 or steps[0].statement.kind is not Kind.QUERY or not steps[0].wants_rows:
-            body = _hrana.pipeline_body(self._baton, steps)
-            return self.nodes.call("v3/pipeline", body, _hrana.read_pipeline, may_commit)
+            return self._call_pipeline(_hrana.pipeline_body(self._baton, steps, ticket), may_commit)
         body = _hrana.cursor_body(self._baton, steps[0])
         answer = self.nodes.call("v3/cursor", body, _hrana.read_cursor, False)
         if answer.rows and answer.rows.download:
@@ -213,13 +288,16 @@ class Session:
             raise Unserved(answer.failure)
         return answer
 
+    def _call_pipeline(self, body: bytes, may_commit: bool) -> Answer:
+        answer = self.nodes.call("v3/pipeline", body, _hrana.read_pipeline, may_commit)
+        if answer.ticket:
+            self._tickets.keep(answer.ticket)
+        return answer
+
     def _open(self) -> None:
         """Begins a session with the pragmas of the last one."""
         body = _hrana.pipeline_body(None, list(self.context.pragmas.values()))
-        try:
-            answer = self.nodes.call("v3/pipeline", body, _hrana.read_pipeline, False)
-        except Unserved as unserved:
-            raise Unserved(_without_doubt(unserved.failure)) from None
+        answer = self._call_pipeline(body, False)
         if answer.failure:
             raise Unserved(answer.failure)
         self._baton = answer.baton
