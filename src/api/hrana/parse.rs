@@ -29,6 +29,12 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// An object once it is parsed, with its share of a step and of that step's result.
 const OBJECT_BYTES: u64 = 320;
 
+/// The same for the value of a parameter, which has no step and no result.
+const VALUE_BYTES: u64 = 96;
+
+/// The types that only a value has.
+const VALUE_TYPES: [&[u8]; 5] = [b"integer\"", b"text\"", b"float\"", b"null\"", b"blob\""];
+
 /// The routes that run SQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum HranaEndpoint {
@@ -102,8 +108,12 @@ pub(in crate::api) enum BadHranaBody {
 
 /// The memory that a body takes until it is answered.
 pub(super) fn weight(body: &[u8]) -> u64 {
-    let objects = memchr::memchr_iter(b'{', body).count() as u64;
-    body.len() as u64 * BODY_COPIES + objects * OBJECT_BYTES
+    let object_bytes = |start: usize| match body[start..].strip_prefix(br#"{"type":""#) {
+        Some(rest) if VALUE_TYPES.iter().any(|name| rest.starts_with(name)) => VALUE_BYTES,
+        _ => OBJECT_BYTES,
+    };
+    let objects: u64 = memchr::memchr_iter(b'{', body).map(object_bytes).sum();
+    body.len() as u64 * BODY_COPIES + objects
 }
 
 pub(in crate::api) fn parse(
