@@ -14,6 +14,9 @@ pub(crate) const LOG: &str = ".log";
 /// SeaweedFS hides a folder that ends in `.versions`.
 pub(crate) const VERSIONS: &str = ".lists";
 
+/// Begins the name of a pinned backup.
+pub(crate) const PIN_PREFIX: &str = "pin-";
+
 /// Named files. A name is relative to the folder of the backups.
 pub(crate) trait StorageBackend: Send + Sync {
     fn kind(&self) -> BackendKind;

@@ -34,7 +34,7 @@ pub(crate) mod versions;
 pub(crate) use backend::FileMetadata;
 pub(crate) use backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, BucketLifecycle, CATALOGUE, FileRole,
-    GuardedReader, LOG, ListedFile, MayReplace, PutRequest, StorageBackend, optional,
+    GuardedReader, LOG, ListedFile, MayReplace, PIN_PREFIX, PutRequest, StorageBackend, optional,
 };
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};

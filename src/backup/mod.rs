@@ -16,6 +16,7 @@
 //! | `chain` | when a plan without a timetable takes a full backup |
 //! | `lifecycle` | whether the rules of a bucket agree with `keep` |
 //! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
+//! | `pinning` | named backups that retention never removes |
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
 //! | `answers` | what the client and other members are told |
 //! | `host` | what a backup needs from the node |
@@ -57,6 +58,7 @@ mod local_catalogue;
 mod needs;
 mod on_demand;
 mod page_repair;
+mod pinning;
 mod policy;
 mod prune;
 mod reconcile;
@@ -98,6 +100,7 @@ pub(crate) use answers::{
 pub use local_catalogue::Keeper;
 pub(crate) use needs::BackupNeeds;
 pub(crate) use page_repair::{offer_file, offer_targets};
+pub(crate) use pinning::{PinRefusal, remove_pin};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};

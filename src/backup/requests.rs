@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
 use super::on_demand::OnDemandResult;
+use super::pinning::PinRequest;
 use super::run::BackupRunner;
 use crate::backends::{BackendError, BackendKind};
 use crate::os::{self, lock};
@@ -65,6 +66,8 @@ pub(super) struct BackupRequests {
     /// Requests for a backup, each with the channel for its report.
     pub(super) request_backup: Sender<Sender<OnDemandResult>>,
     pub(super) backup_requests: Receiver<Sender<OnDemandResult>>,
+    pub(super) request_pin: Sender<PinRequest>,
+    pub(super) pin_requests: Receiver<PinRequest>,
     /// The latest transfer of a backup, with its bytes while it runs.
     transfer: Mutex<(&'static str, Weak<AtomicU64>)>,
 }
@@ -73,7 +76,10 @@ impl Default for BackupRequests {
     fn default() -> Self {
         let (request_lookup, lookup_requests) = bounded(1);
         let (request_backup, backup_requests) = unbounded();
+        let (request_pin, pin_requests) = unbounded();
         Self {
+            request_pin,
+            pin_requests,
             request_lookup,
             lookup_requests,
             times: Mutex::default(),

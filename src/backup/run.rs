@@ -123,12 +123,20 @@ impl BackupRunner {
 
     /// Takes a backup, unless nothing has changed.
     pub(super) fn run(&mut self) -> Result<BackupOutcome, BackupError> {
-        let Some(work) = self.host.begin_work() else { return self.run_unlisted() };
+        self.as_listed_work(Self::run_unlisted)
+    }
+
+    /// Shows `backup` in the list of running work, where a user can kill it.
+    pub(super) fn as_listed_work(
+        &mut self,
+        backup: impl FnOnce(&mut Self) -> Result<BackupOutcome, BackupError>,
+    ) -> Result<BackupOutcome, BackupError> {
+        let Some(work) = self.host.begin_work() else { return backup(self) };
         let kill = self.stop.child();
         let stop = std::mem::replace(&mut self.stop, kill.clone());
         work.facts().detail = self.target.describe();
         work.facts().waker = Some(Box::new(move |_| kill.set()));
-        let outcome = self.run_unlisted();
+        let outcome = backup(self);
         self.stop = stop;
         outcome.map_err(|why| work.refusal().map_or(why, BackupError::Node))
     }

@@ -80,6 +80,11 @@ impl TargetSpec {
         TargetDestination::of(&self.location.address).id()
     }
 
+    /// How messages name its destination.
+    pub(crate) fn place(&self) -> String {
+        TargetDestination::of(&self.location.address).describe()
+    }
+
     /// Whether it has a log, or names a moment of one.
     pub(crate) fn has_log(&self) -> bool {
         ["log", "at", "before"].iter().any(|name| self.fields.peek(name).is_some())

@@ -10,6 +10,7 @@ use crossbeam_channel::{never, select};
 use super::carry::writer::SettingsThread;
 use super::config::BackupFrequency;
 use super::on_demand::{OnDemandError, OnDemandResult};
+use super::pinning::PinRequest;
 use super::policy::count_period;
 use super::restorable::RestoreWatch;
 use super::run::{BackupOutcome, BackupRunner};
@@ -174,7 +175,9 @@ impl BackupScheduler {
             // An on-demand backup waits like a scheduled one, until the leader is ready.
             let is_ready = self.is_leading && !self.status.archive(|log| log.is_opening());
             let ordered = if is_ready { requests.backup_requests.clone() } else { never() };
+            let pins = if is_ready { requests.pin_requests.clone() } else { never() };
             select! {
+                recv(pins) -> request => request.into_iter().for_each(|request| self.pin(request)),
                 recv(ordered) -> first => {
                     let waiting: Vec<_> = first.into_iter().chain(ordered.try_iter()).collect();
                     let report = self.take_on_demand();
@@ -363,6 +366,15 @@ impl BackupScheduler {
         if self.status.newest().is_some() && self.status.failure(Probe::Heartbeat).is_none() {
             self.heartbeat.iter().for_each(Worker::wake);
         }
+    }
+
+    fn pin(&mut self, PinRequest { name, id, reply }: PinRequest) {
+        let before = self.status.with(|state| (state.failures, state.last_error.clone()));
+        let outcome = self.runner.as_listed_work(|runner| runner.pin(&name, id));
+        // An outage during this upload is no failure of the scheduled backups.
+        self.status
+            .with(|state| ((state.failures, state.last_error), state.outage) = (before, None));
+        reply.send(outcome.map_err(|why| OnDemandError::Failed(why.to_string()))).ok();
     }
 
     /// Takes a backup that has all writes so far.

@@ -3,6 +3,7 @@
 //! A backup without a timestamp replaces the previous one only if the database is known to descend
 //! from that. Any other file is renamed first: it may be the last backup of a lost database.
 
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::stage::{self, StagedBackup};
 use super::target::Found;
 use super::target_status::TargetStatus;
 use crate::backends::throttle::{self, MeteredReader};
-use crate::backends::{BackendError, Copy, LinkState, Seen, Waiter};
+use crate::backends::{BackendError, BoxedReader, Copy, LinkState, Seen, Waiter};
 use crate::db::lineage::Lineage;
 use crate::db::running;
 use crate::os;
@@ -33,7 +34,7 @@ impl BackupRunner {
         staged: &mut StagedBackup,
         catalogue: &mut Catalogue,
     ) -> Result<BackupRecord, BackupError> {
-        let (mut source, packed_bytes) = staged.source(self.plan.compression)?;
+        let (source, packed_bytes) = staged.source(self.plan.compression)?;
         self.check_target_space(catalogue, packed_bytes, staged.backup.bytes)?;
         check_leads(&*self.host, self.term)?;
         let seen = if self.plan.timestamp {
@@ -46,29 +47,14 @@ impl BackupRunner {
             stored_bytes: stored_bytes.unwrap_or(0),
             ..self.new_entry(staged, catalogue)?
         };
-        if self.plan.compression == BackupCompression::Gzip {
-            source = Box::new(label::attach_label(source, &begun)?);
-        } else if self.plan.compression == BackupCompression::Zstd && begun.log.is_some() {
-            source = Box::new(zstd_label::attach(source, &begun)?);
-        }
-        let mut source =
-            self.status.requests.counting("sending", stage::encrypt(source, &self.plan.keys)?);
+        let (backup, mut source) = self.prepare_upload(&begun, source, packed_bytes)?;
         self.update(catalogue, |now| now.begin(begun.clone()))?;
-        let backup = Copy {
-            name: begun.name.clone(),
-            bytes: stored_bytes,
-            index: begun.index,
-            tag: begun.tag.clone(),
-            taken_at: begun.taken_at,
-            sha256: begun.sha256.clone(),
-        };
         let mut metered = MeteredReader::new(&mut source, self.stop.clone());
         let sha256 = Arc::clone(&metered.sha256);
         let mut before_rename = || {
             self.record_digest(&begun, sha256.get())?;
             may_replace(&*self.host, self.term)
         };
-        self.target.link.set_database_bytes(staged.backup.bytes);
         let waiting = self.target.link.wait_during(self.waiter());
         let sent = self.target.put(&backup, &seen, &mut metered, &mut before_rename);
         let sent = sent.and_then(|()| Ok(metered.finish()?));
@@ -98,10 +84,35 @@ impl BackupRunner {
         Ok(taken)
     }
 
+    /// Labels and encrypts a compressed backup, and describes it for the backend.
+    pub(super) fn prepare_upload(
+        &self,
+        backup: &BackupRecord,
+        mut source: BoxedReader,
+        packed_bytes: Option<u64>,
+    ) -> Result<(Copy, impl Read + use<>), BackupError> {
+        if self.plan.compression == BackupCompression::Gzip {
+            source = Box::new(label::attach_label(source, backup)?);
+        } else if self.plan.compression == BackupCompression::Zstd && backup.log.is_some() {
+            source = Box::new(zstd_label::attach(source, backup)?);
+        }
+        let description = Copy {
+            name: backup.name.clone(),
+            bytes: if self.plan.keys.recipients.is_some() { None } else { packed_bytes },
+            index: backup.index,
+            tag: backup.tag.clone(),
+            taken_at: backup.taken_at,
+            sha256: backup.sha256.clone(),
+        };
+        self.target.link.set_database_bytes(backup.bytes);
+        let source = stage::encrypt(source, &self.plan.keys)?;
+        Ok((description, self.status.requests.counting("sending", source)))
+    }
+
     /// Lets an upload wait for the end of an outage, and shows the outage in the status.
     ///
     /// A staged file holds no snapshot. A pinned snapshot is released at its usual limits.
-    fn waiter(&self) -> Waiter {
+    pub(super) fn waiter(&self) -> Waiter {
         let (status, leads) = (self.status.clone(), self.host.watch_lead(self.term));
         let before = status.with(|it| (it.failures, it.last_error.clone()));
         let goes_on = running::goes_on();

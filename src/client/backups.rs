@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::backup_pins;
 use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
 use super::connection::{ClientCall, TimeoutPolicy};
@@ -24,7 +25,7 @@ use super::terminal::warn;
 use super::values::read_duration;
 use crate::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
 use crate::restore::{
-    ArchiveError, BackupInventory, VerifiedBackup, inventory, local_time, verify,
+    ArchiveError, BackupInventory, PinName, VerifiedBackup, inventory, local_time, verify,
 };
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
@@ -48,11 +49,12 @@ pub(super) struct BackupsCommand {
     /// `now` takes the backups at once, and waits for them. `add` gives the cluster the
     /// targets of a URL or a file, `remove LABEL` takes one away, and `targets` lists them.
     /// `resume CLUSTER --from URL` adds the targets that a lost cluster had.
-    /// `claim` makes a restore take this cluster's timeline, if the targets hold diverged ones
-    #[arg(value_parser = ["list", "now", "sync", "add", "resume", "remove", "targets", "claim"])]
+    /// `claim` makes a restore take this cluster's timeline, if the targets hold diverged ones.
+    /// `unpin NAME` deletes a pinned backup
+    #[arg(value_parser = ["list", "now", "sync", "add", "resume", "remove", "targets", "claim", "unpin"])]
     #[arg(hide_possible_values = true)]
     action: Option<String>,
-    /// The URL or file for add, or the URL or label for remove
+    /// The URL or file for add, the URL or label for remove, or the name for unpin
     #[arg(value_name = "URL|FILE|LABEL")]
     operand: Option<String>,
     #[command(flatten)]
@@ -60,7 +62,10 @@ pub(super) struct BackupsCommand {
     /// The URL or file that names the targets; without it, the leader is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
-    /// For claim: do not ask
+    /// For now: take a backup with this name, which retention never removes
+    #[arg(long, value_name = "NAME", value_parser = PinName::parse)]
+    pin: Option<PinName>,
+    /// For claim and unpin: do not ask
     #[arg(short, long)]
     yes: bool,
     /// Print the result as JSON
@@ -71,13 +76,18 @@ pub(super) struct BackupsCommand {
 impl BackupsCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         match (self.action.as_deref(), self.operand.as_deref()) {
-            (action, _) if self.yes && action != Some("claim") => {
-                Err(Failure::usage("--yes needs backups claim"))
+            (action, _) if self.yes && !matches!(action, Some("claim" | "unpin")) => {
+                Err(Failure::usage("--yes needs backups claim or backups unpin"))
+            }
+            (action, _) if self.pin.is_some() && action != Some("now") => {
+                Err(Failure::usage("--pin needs backups now"))
             }
             (Some("resume"), Some(cluster)) => {
                 self.adding.resume(cluster, self.from.as_deref(), self.json, session)
             }
-            (Some(action), _) if !["list", "resume"].contains(&action) && self.from.is_some() => {
+            (Some(action), _)
+                if !["list", "resume", "unpin"].contains(&action) && self.from.is_some() =>
+            {
                 Err(Failure::usage(format!("backups {action} cannot be used with --from")))
             }
             (Some("add"), Some(file)) => self.adding.add(file, self.json, session),
@@ -95,9 +105,16 @@ impl BackupsCommand {
             (Some("claim"), None) => {
                 self.confirm_claim(session).and_then(|()| self.list_or_take(session))
             }
+            (Some("unpin"), Some(name)) => {
+                let answer = backup_pins::unpin(name, self.from.as_deref(), self.yes, session)?;
+                self.print_answer(&answer, true, session)
+            }
+            (Some("now"), None) if let Some(name) = &self.pin => {
+                self.print_answer(&backup_pins::pin(name, session)?, true, session)
+            }
             (Some("now" | "list") | None, None) => self.list_or_take(session),
             _ => Err(Failure::usage(
-                "backups takes now, sync, targets, claim, resume CLUSTER, add URL|FILE or remove LABEL",
+                "backups takes now, sync, targets, claim, resume CLUSTER, add URL|FILE, remove LABEL or unpin NAME",
             )),
         }
     }
@@ -132,13 +149,22 @@ impl BackupsCommand {
             ask_leader(if is_claim { "backups/claim" } else { "backups" }, is_backup_now, session)?
         };
         drop(waiting);
+        self.print_answer(&found, is_backup_now, session)
+    }
+
+    fn print_answer(
+        &self,
+        found: &Value,
+        is_change: bool,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         if self.json {
             writeln!(session.output, "{found}")?;
         }
-        if is_backup_now {
-            self.print_taken(&read(&found)?, session)
+        if is_change {
+            self.print_taken(&read(found)?, session)
         } else {
-            self.print_inventory(&read(&found)?, session)
+            self.print_inventory(&read(found)?, session)
         }
     }
 
@@ -217,7 +243,6 @@ fn write_inventory(
 ) -> io::Result<()> {
     let [timeline_word, log_word, backup_word] =
         if is_terminal { ["timeline", "log   ", "backup"] } else { ["history", "log ", "copy"] };
-    let figure = |known: Option<u64>| known.map_or_else(|| "?".to_owned(), |it| it.to_string());
     for target in &found.targets {
         writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
         for timeline in &target.timelines {
@@ -230,20 +255,37 @@ fn write_inventory(
                 writeln!(output, "    {log_word}  {from} to {to}, entries {first} to {last}")?;
             }
             for backup in &timeline.backups {
-                let [bytes, rows] = [backup.stored_bytes, backup.rows].map(figure);
-                let [health, name] = [&backup.health, &backup.name].map(message);
-                let taken = time(backup.taken_at.as_deref().unwrap_or_default());
-                let noun = if backup.rows == Some(1) { "row" } else { "rows" };
-                writeln!(
-                    output,
-                    "    {backup_word}  {taken:29}  {bytes:>11} bytes  {rows:>9} {noun:4}  \
-                     {health:12}  {name}"
-                )?;
+                let figures = [backup.stored_bytes, backup.rows];
+                let facts = backup_facts(backup.taken_at.as_deref(), figures, &backup.health);
+                writeln!(output, "    {backup_word}  {facts}  {}", message(&backup.name))?;
             }
+        }
+        if !target.pins.is_empty() {
+            writeln!(output, "\n  pinned backups")?;
+        }
+        for pin in &target.pins {
+            let facts =
+                backup_facts(pin.taken_at.as_deref(), [pin.stored_bytes, pin.rows], &pin.health);
+            writeln!(
+                output,
+                "    {:1$}  {facts}  {2}",
+                "pin",
+                backup_word.len(),
+                message(&pin.name)
+            )?;
         }
         writeln!(output)?;
     }
     if found.has_rivals { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
+}
+
+/// The columns between the kind and the name of a backup. `figures` are its bytes and its rows.
+fn backup_facts(taken_at: Option<&str>, figures: [Option<u64>; 2], health: &str) -> String {
+    let noun = if figures[1] == Some(1) { "row" } else { "rows" };
+    let [bytes, rows] =
+        figures.map(|known| known.map_or("?".to_owned(), |number| number.to_string()));
+    let (taken, health) = (time(taken_at.unwrap_or_default()), message(health));
+    format!("{taken:29}  {bytes:>11} bytes  {rows:>9} {noun:4}  {health:12}")
 }
 
 fn time(rfc3339: &str) -> String {

@@ -64,6 +64,7 @@
 mod ancestry;
 mod arguments;
 mod backup;
+mod backup_pins;
 mod backup_sync;
 mod backup_targets;
 mod backups;

@@ -7,7 +7,7 @@ use super::checksum::RecordedChecksum;
 use super::store::ArchiveError;
 use crate::backends::BoxedReader;
 use crate::backends::throttle::MeteredReader;
-use crate::db::load::LoadError;
+use crate::db::load::{self, LoadError};
 use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{DecryptionError, Identities};
 use crate::os::fs::File;
@@ -79,6 +79,24 @@ pub(crate) fn download(
         return Err(UnusableBackup { why, cause: UnusableCause::Content });
     }
     Ok(unpacked?)
+}
+
+/// Like [`download`], and then checks the database. Returns its size.
+pub(super) fn download_checked(
+    stream: BoxedReader,
+    path: &Path,
+    recorded: Option<RecordedChecksum>,
+    identities: &Identities,
+    stop: &Stop,
+) -> Result<u64, UnusableBackup> {
+    let file = download(stream, path, recorded, identities, stop)?;
+    file.release();
+    file.verify()
+        .map_err(|error| UnusableBackup { why: error.to_string(), cause: UnusableCause::Node })?;
+    for warning in load::check(path, stop.goes_on())? {
+        log::warn!("the database to restore is intact, but: {warning}");
+    }
+    Ok(file.length())
 }
 
 fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup> {

@@ -7,7 +7,7 @@ use super::checksum::RecordedChecksum;
 use super::choices::TimelineOptions;
 use super::contents::TargetContents;
 use super::descent::{StoredState, TimelineStates};
-use super::download::{UnusableBackup, UnusableCause, download};
+use super::download::{UnusableCause, download_checked};
 use super::emptiness::check_answers;
 use super::error::FetchError;
 use super::listing::BackupListing;
@@ -15,7 +15,6 @@ use super::location::TargetLocation;
 use super::store::ArchiveError;
 use crate::backends::{BackendKind, BoxedReader};
 use crate::db::lineage::Lineage;
-use crate::db::load;
 use crate::storage::durable;
 use crate::util::stop::Stop;
 
@@ -217,20 +216,8 @@ impl BackupCandidates {
     fn check(&self, stream: BoxedReader, path: &Path) -> Result<u64, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.listings[target].location.identities()?;
-        let check = || -> Result<u64, UnusableBackup> {
-            let file = download(stream, path, self.checksum(), &identities, &self.stop)?;
-            file.release();
-            file.verify().map_err(|error| UnusableBackup {
-                why: error.to_string(),
-                cause: UnusableCause::Node,
-            })?;
-            let bytes = file.length();
-            for warning in load::check(path, self.stop.goes_on())? {
-                log::warn!("the database to restore is intact, but: {warning}");
-            }
-            Ok(bytes)
-        };
-        check().map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })
+        download_checked(stream, path, self.checksum(), &identities, &self.stop)
+            .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })
     }
 
     /// A disk that is not mounted looks empty.

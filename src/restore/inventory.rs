@@ -10,6 +10,7 @@ use super::descent::{self, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::Point;
+use super::pins::{self, ListedPin};
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::verdict::{CopyVerdict, DataVersion};
@@ -37,6 +38,8 @@ pub(crate) struct ListedTarget {
     /// The newest comes first.
     #[serde(rename = "histories")]
     pub(crate) timelines: Vec<ListedTimeline>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pins: Vec<ListedPin>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -102,6 +105,7 @@ pub(crate) fn inventory(
                 place: location.address.kind.clone(),
                 error: Some(why.to_string()),
                 timelines: Vec::new(),
+                pins: Vec::new(),
             }),
         }
     }
@@ -152,13 +156,17 @@ pub(crate) fn inventory(
             error = error
                 .or(open_timelines(&listing.location, None, stop).err().map(|why| why.to_string()));
         }
-        if error.is_none() && described.is_empty() {
+        let pins = pins::list(&*listing.backend).unwrap_or_else(|why| {
+            log::warn!("cannot list the pinned backups: {why}");
+            Vec::new()
+        });
+        if error.is_none() && described.is_empty() && pins.is_empty() {
             let refusal = super::emptiness::check_answers(&*listing.backend).err();
             error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |why| why.to_string()));
         }
         let (label, place) =
             (listing.location.label.clone(), listing.backend.locate(listing.backend.name()));
-        ListedTarget { label, place, error, timelines: described }
+        ListedTarget { label, place, error, timelines: described, pins }
     });
     BackupInventory { targets: targets.chain(unusable).collect(), has_rivals: top_ranked.len() > 1 }
 }

@@ -45,6 +45,7 @@
 //! | `hidden_sidecar` | the same on a file system without extended attributes |
 //! | `downloads` | the cache of one command's downloads |
 //! | `moment`, `zones` | times as people write them; time zones |
+//! | `pins` | named backups that no catalogue lists |
 //! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
@@ -85,6 +86,7 @@ pub(crate) mod log_file;
 pub(crate) mod loss;
 mod lost_index;
 mod moment;
+mod pins;
 mod planner;
 mod reader;
 mod rebuild;
@@ -121,6 +123,7 @@ pub(crate) use listing::BackupListing;
 pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};
 pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of_day};
 pub use moment::{Moment, Point, local_time, parse_time};
+pub(crate) use pins::{PinName, PinRecord, fetch_pin};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;
 pub(crate) use rebuild::BuiltState;

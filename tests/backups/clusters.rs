@@ -9,7 +9,7 @@ use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 /// Starts three nodes that share this backup configuration.
-fn cluster(config: &str) -> [Server; 3] {
+pub(super) fn cluster(config: &str) -> [Server; 3] {
     let first = server(config);
     let join = first.raft().to_string();
     let more = ["2", "3"].map(|id| {
@@ -50,7 +50,7 @@ fn only_the_leader_takes_backups_and_the_next_goes_on() {
 }
 
 /// Waits for a new leader that has committed its first entry and so accepts writes.
-fn new_leader(nodes: &[Server]) -> &Server {
+pub(super) fn new_leader(nodes: &[Server]) -> &Server {
     let leads = |node: &&Server| is_leader(node) && node.is_ready();
     eventually("another leads", WAIT_MAX, || nodes.iter().find(leads))
 }

@@ -12,6 +12,7 @@ mod failures;
 mod folders;
 pub(crate) mod gcs;
 mod lifecycle;
+mod pins;
 mod restore;
 mod restore_cluster;
 mod s3;

@@ -1,6 +1,7 @@
 //! `/backups`: lists the scheduled backups at their targets, or takes them at once.
 //! `/backups/sync` waits until the targets have all acknowledged writes.
 //! `/backups/claim` makes this cluster the one that a plain restore gives.
+//! `/backups/pins` takes or deletes a named backup that retention never removes.
 
 use serde_json::{Map, Value, json};
 
@@ -13,6 +14,7 @@ use crate::backup::{SyncAnswer, SyncRequest};
 use crate::db::verdict::DataVersion;
 use crate::http::{Method, Reply};
 use crate::node::{Level, Member};
+use crate::restore::PinName;
 
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 
@@ -54,6 +56,36 @@ pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let has_failed = found.targets.iter().any(|it| it.error.is_some());
     Ok(call
         .served(Reply { status: if has_failed { 424 } else { 200 }, ..call.json(&json!(found)) }))
+}
+
+pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Body {
+        name: PinName,
+    }
+    let body = call.body()?;
+    let Body { name } = serde_json::from_slice(&body.bytes).map_err(|why| {
+        reply::text(400, &format!(r#"the body must be {{"name": "NAME"}}: {why}"#))
+    })?;
+    let is_new = call.request.method == Method::Post;
+    if is_new && let Some(board) = &call.api.settings.backups {
+        let refusal = |why| ApiError::Text(409, format!("no backup was taken: {why}"));
+        board.prepare_on_demand().map_err(refusal)?;
+    }
+    call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
+    let board = call.api.backups().ok_or_else(|| no_target(call))?;
+    let answer = if is_new {
+        call.node.await_inherited(call.params.timeout())?;
+        board.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone())
+    } else {
+        board.unpin(&name)
+    };
+    let answer = answer.map_err(|refusal| reply::text(409, &refusal.to_string()))?;
+    answer.targets.first().ok_or_else(|| no_target(call))?;
+    let has_failed = answer.targets.iter().any(|target| target.error.is_some());
+    let status = if has_failed { 424 } else { 200 };
+    Ok(call.served(Reply { status, ..call.json(&json!(answer)) }))
 }
 
 fn no_target(call: &RouteCall<'_, '_>) -> Reply {

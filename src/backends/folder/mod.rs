@@ -349,7 +349,9 @@ impl StorageBackend for FolderBackend {
             FileRole::Backup(copy, _) => {
                 self.check_no_journal(name)?;
                 self.replace(self.unfinished(name), put)?;
-                self.write_metadata(copy);
+                if name == self.name || !name.starts_with(super::PIN_PREFIX) {
+                    self.write_metadata(copy);
+                }
                 Ok(())
             }
             FileRole::Catalogue => self.replace(self.unfinished(name), put),

@@ -15,7 +15,7 @@ use crate::client::session::Session;
 use crate::client::terminal::show_logged_warnings;
 use crate::db::lineage::Lineage;
 use crate::os;
-use crate::restore::{self, ArchiveError, BackupCandidates, FetchedBackup, Moment};
+use crate::restore::{self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName};
 use crate::storage::copies;
 use crate::util::stop::Stop;
 
@@ -33,10 +33,11 @@ pub(in crate::client) struct PastStateOptions {
 }
 
 impl PastStateOptions {
-    /// Fetches the newest valid backup of all targets into a temporary folder, beside `output` if
-    /// there is one. Returns the file, where it was, and that folder.
-    pub(in crate::client) fn newest_backup(
+    /// Fetches a pinned backup, or else the newest valid backup of all targets, into a temporary
+    /// folder, beside `output` if there is one. Returns the file, where it was, and that folder.
+    pub(in crate::client) fn full_backup(
         &self,
+        pin: Option<&PinName>,
         output: Option<&Path>,
         session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
@@ -45,12 +46,16 @@ impl PastStateOptions {
         let (path, scratch) = scratch_in(&folder)?;
         let file = path.join("copy.db");
         show_logged_warnings();
-        let fetched =
-            BackupCandidates::of(&locations, self.origin.timeline_options(), &Stop::default())?
-                .fetch(&file);
+        let (options, stop) = (self.origin.timeline_options(), Stop::default());
+        let (kind, fetched) = if let Some(pin) = pin {
+            ("pinned", restore::fetch_pin(&locations, pin, &file, &stop))
+        } else {
+            let newest = BackupCandidates::of(&locations, options, &stop)?.fetch(&file);
+            ("newest undamaged", newest.map_err(ArchiveError::from))
+        };
         let way = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };
-        let fetched = fetched.map_err(|error| ArchiveError::from(error).in_folder(&folder, way))?;
-        session.terminal.remark(format_args!("the newest undamaged backup is {}", fetched.place));
+        let fetched = fetched.map_err(|error| error.in_folder(&folder, way))?;
+        session.terminal.remark(format_args!("the {kind} backup is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
         copies::make_private(&file).map_err(failed)?;

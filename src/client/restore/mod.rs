@@ -45,7 +45,7 @@ use super::session::Session;
 use super::stored_settings::SettingsPlan;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
-use crate::restore::{FetchedBackup, Point};
+use crate::restore::{FetchedBackup, PinName, Point};
 use crate::util::target_url::url_in;
 
 pub(super) use boot::BootCommand;
@@ -76,7 +76,7 @@ Example: quorlite restore --at '1 hour ago' -o earlier.db";
 #[command(group = clap::ArgGroup::new("vouched").args(Confirmations::IDS).multiple(true).requires("tables"))]
 pub(super) struct RestoreCommand {
     /// The file; `-` is standard input, which only the server checks unless it is encrypted
-    #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy"])]
+    #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy", "pin"])]
     #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -84,6 +84,10 @@ pub(super) struct RestoreCommand {
     /// The newest undamaged scheduled backup at the targets of --from, without any log
     #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
+    /// The backup that `backups now --pin` has stored under this name
+    #[arg(long, value_name = "NAME", value_parser = PinName::parse)]
+    #[arg(conflicts_with_all = ["file", "at", "before", "timeline", "newest_copy"])]
+    pin: Option<PinName>,
     /// Write the past state to this new file, and leave the cluster alone
     #[arg(short, long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
@@ -168,9 +172,9 @@ impl RestoreCommand {
             self.past.origin.check_offline()?;
         }
         let with_hint = |failure| self.past.with_listing_hint(failure);
-        if self.newest_copy {
-            let copy =
-                self.past.newest_backup(self.output.as_deref(), session).map_err(with_hint)?;
+        if self.newest_copy || self.pin.is_some() {
+            let (pin, output) = (self.pin.as_ref(), self.output.as_deref());
+            let copy = self.past.full_backup(pin, output, session).map_err(with_hint)?;
             let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
             if let Some(output) = &self.output {
                 return self.written(output, json!({ "copy": place }), &ancestry, session);

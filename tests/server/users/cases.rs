@@ -33,7 +33,7 @@ const BY_STATEMENT: &str = "query or execute";
 const OWN_WORK: &str = "query or execute or backup or load or kill";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 93] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 95] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -63,6 +63,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 93] = [
     ("GET", "/backups", &["backup"]),
     ("POST", "/backups", &["backup"]),
     ("POST", "/backups/claim", &["backup", "load"]),
+    ("POST", "/backups/pins", &["backup"]),
+    ("DELETE", "/backups/pins", &["settings"]),
     ("GET", "/backups/sync", &["backup or settings"]),
     ("POST", "/backups/sync", &["backup or settings"]),
     ("GET", "/backups/targets", &["backup or status"]),
@@ -130,7 +132,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 93] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 43] = [
+pub(super) const FORWARDED: [&str; 44] = [
     "/db/history",
     "/db/execute",
     "/db/query",
@@ -159,6 +161,7 @@ pub(super) const FORWARDED: [&str; 43] = [
     "/leader",
     "/clock",
     "/backups/claim",
+    "/backups/pins",
     "/backups/sync",
     "/backups/targets",
     "/settings",

@@ -1,0 +1,182 @@
+//! Takes and removes pinned backups on the leader. `restore::pins` describes their files.
+//!
+//! A pin is taken by each target's backup thread, but it leaves the catalogue, the timetable and
+//! the target's status alone. An existing pin is never replaced.
+
+use crossbeam_channel::{Sender, bounded};
+
+use super::answers::{OnDemandAnswer, TargetOutcome};
+use super::error::BackupError;
+use super::on_demand::{self, OnDemandResult};
+use super::run::{BackupOutcome, BackupRunner, may_replace};
+use super::stage;
+use super::target_status::TargetStatus;
+use crate::backends::throttle::MeteredReader;
+use crate::backends::{BackendError, BackendKind, BackendPurpose, FileRole, PutRequest, Seen};
+use crate::os;
+use crate::restore::catalogue::BackupRecord;
+use crate::restore::{PinName, PinRecord, TargetLocation};
+use crate::util::advice::advice;
+use crate::util::stop::Stop;
+
+/// Asks a backup thread for a pinned backup.
+#[derive(Debug)]
+pub(super) struct PinRequest {
+    pub(super) name: PinName,
+    pub(super) id: String,
+    pub(super) reply: Sender<OnDemandResult>,
+}
+
+/// Why a command has changed no target.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PinRefusal {
+    #[error(
+        "target {label} already has the pin {name}. Choose another name, or delete that backup \
+         first: {}",
+        advice!("quorlite backups unpin {}", name.to_string())
+    )]
+    Taken { name: PinName, label: String },
+    #[error("no target has a pin named {0}")]
+    Unknown(PinName),
+}
+
+impl super::Board {
+    /// Takes a pinned backup at each target, while `waits` says yes.
+    pub(crate) fn pin(
+        &self,
+        name: &PinName,
+        waits: &dyn Fn() -> bool,
+    ) -> Result<OnDemandAnswer, PinRefusal> {
+        let targets = self.targets();
+        for target in targets.iter() {
+            // A target that cannot answer now fails its own backup, and the others get theirs.
+            let backend =
+                target.location().0.address.open(BackendPurpose::Archive, &Stop::default());
+            if backend.is_ok_and(|backend| name.exists_at(&*backend) == Ok(true)) {
+                return Err(PinRefusal::Taken { name: name.clone(), label: target.label() });
+            }
+        }
+        let id = os::random_name();
+        let request = |target: &TargetStatus| {
+            let (reply, report) = bounded(1);
+            let request = PinRequest { name: name.clone(), id: id.clone(), reply };
+            target.requests.request_pin.send(request).ok();
+            report
+        };
+        let reports: Vec<_> = targets.iter().map(request).collect();
+        // The threads of the targets end when those are replaced.
+        let waits = || waits() && std::sync::Arc::ptr_eq(&targets, &self.targets());
+        let outcomes = targets.iter().zip(reports).map(|(target, report)| {
+            let taken = on_demand::wait(&report, target, &waits);
+            outcome(target, taken.map(|_| ("pinned", Some(name))).map_err(|why| why.to_string()))
+        });
+        let summaries = self.summaries();
+        let not_run = summaries.iter().filter_map(on_demand::not_run);
+        Ok(OnDemandAnswer { targets: outcomes.chain(not_run).collect() })
+    }
+
+    /// Deletes a pinned backup at each target.
+    pub(crate) fn unpin(&self, name: &PinName) -> Result<OnDemandAnswer, PinRefusal> {
+        let remove = |target: &TargetStatus| {
+            let was_there = remove_pin(&target.location().0, name, target.plan.is_append_only);
+            outcome(
+                target,
+                was_there.map(|was| if was { ("deleted", Some(name)) } else { ("absent", None) }),
+            )
+        };
+        let mut targets: Vec<_> = self.targets().iter().map(remove).collect();
+        targets.extend(self.summaries().iter().filter_map(on_demand::not_run));
+        if targets.iter().all(|target| target.result == "absent") {
+            return Err(PinRefusal::Unknown(name.clone()));
+        }
+        Ok(OnDemandAnswer { targets })
+    }
+}
+
+fn outcome(
+    target: &TargetStatus,
+    result: Result<(&str, Option<&PinName>), String>,
+) -> TargetOutcome {
+    match result {
+        Ok((word, name)) => target.report(word, name.map(PinName::to_string), None),
+        Err(why) => target.report("failed", None, Some(why)),
+    }
+}
+
+/// Deletes a pinned backup at one target. Returns whether the target had it.
+pub(crate) fn remove_pin(
+    location: &TargetLocation,
+    name: &PinName,
+    is_append_only: bool,
+) -> Result<bool, String> {
+    let backend = location.address.open(BackendPurpose::Archive, &Stop::default());
+    let backend = backend.map_err(|why| why.to_string())?;
+    let failed = |why: BackendError| why.to_string();
+    if !name.exists_at(&*backend).map_err(failed)? {
+        return Ok(false);
+    }
+    if is_append_only {
+        return Err("the target is append-only, so the cluster cannot delete the pin. Add --from \
+                    with credentials that may delete"
+            .to_owned());
+    }
+    if !backend.can_remove() {
+        return Err("the pin cannot be deleted: give sub a \"remove\" command".to_owned());
+    }
+    name.remove_from(&*backend).map_err(failed)
+}
+
+impl BackupRunner {
+    /// Takes a pinned backup of the current data.
+    pub(super) fn pin(&mut self, name: &PinName, id: String) -> Result<BackupOutcome, BackupError> {
+        let catalogue = self.load()?;
+        self.check_keys(&catalogue)?;
+        self.check_name_is_free(name)?;
+        let content = self.host.pin(None)?;
+        self.check_target_space(&catalogue, None, content.snapshot.bytes())?;
+        let mut staged =
+            stage::stage(content, &self.plan, &self.target.context.folder, &self.stop)?;
+        let (source, packed_bytes) = staged.source(self.plan.compression)?;
+        let backend = &*self.target.backend;
+        let begun = BackupRecord { name: name.backup_file(backend), ..staged.backup.clone() };
+        let (description, mut source) = self.prepare_upload(&begun, source, packed_bytes)?;
+        let mut metered = MeteredReader::new(&mut source, self.stop.clone());
+        let mut still_leads = || may_replace(&*self.host, self.term);
+        let _waiting = self.target.link.wait_during(self.waiter());
+        let sent = self.target.put(&description, &Seen::Absent, &mut metered, &mut still_leads);
+        let (stored_bytes, sha256) =
+            sent.and_then(|()| Ok(metered.finish()?)).inspect_err(|_| {
+                backend.discard(&begun.name).ok();
+            })?;
+        let backup =
+            BackupRecord { is_taken: true, stored_bytes, stored_sha256: Some(sha256), ..begun };
+        let record = format!("{:#}\n", serde_json::json!(PinRecord { id, backup }));
+        backend.put(PutRequest {
+            name: &name.record_file(backend),
+            content: FileRole::Catalogue,
+            source: &mut record.as_bytes(),
+            may_replace: &mut || Ok(()),
+        })?;
+        log::info!(
+            "stored the pinned backup {name} ({stored_bytes} bytes) at {}",
+            backend.describe()
+        );
+        Ok(BackupOutcome::Taken)
+    }
+
+    fn check_name_is_free(&self, name: &PinName) -> Result<(), BackendError> {
+        let backend = &*self.target.backend;
+        // Without timestamps, a command may store every backup under one name.
+        if backend.kind() == BackendKind::Command && !self.plan.timestamp {
+            let why = "a target of the type exec needs \"timestamp\": true for a pin";
+            return Err(BackendError::Permanent(why.to_owned()));
+        }
+        match name.exists_at(backend) {
+            Ok(true) => Err(BackendError::Changed(format!("it already has the pin {name}"))),
+            Ok(false) => Ok(()),
+            Err(why) => Err(BackendError::Permanent(format!(
+                "cannot check whether it already has the pin {name}: {why}"
+            ))),
+        }
+    }
+}

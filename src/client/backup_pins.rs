@@ -1,0 +1,66 @@
+//! `backups now --pin` and `backups unpin`.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::backup_sync::{WORK_MAX, report_in};
+use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
+use super::failure::Failure;
+use super::point_in_time;
+use super::session::{self, Session};
+use crate::backup::{self, OnDemandAnswer, PinRefusal, TargetOutcome};
+use crate::restore::PinName;
+
+/// Takes a pinned backup at each target, and returns the server's report.
+pub(super) fn pin(name: &PinName, session: &mut Session) -> Result<Value, Failure> {
+    let _waiting = session.terminal.spinner("backing up");
+    ask_leader("POST", name, session)
+}
+
+/// Deletes a pinned backup through the cluster, or directly at the targets of `from`.
+pub(super) fn unpin(
+    name: &str,
+    from: Option<&Path>,
+    is_confirmed: bool,
+    session: &mut Session,
+) -> Result<Value, Failure> {
+    let name = PinName::parse(name).map_err(Failure::usage)?;
+    if !is_confirmed && session::is_interactive()? {
+        session::confirm(&format!("This deletes the pinned backup {name} at all targets."))?;
+    }
+    if from.is_none() {
+        return ask_leader("DELETE", &name, session);
+    }
+    let remove = |spec: backup::TargetSpec| {
+        // The user has given credentials that may delete, as for `prune`.
+        let (result, backup, error) = match backup::remove_pin(&spec.location, &name, false) {
+            Ok(true) => ("deleted", Some(name.to_string()), None),
+            Ok(false) => ("absent", None, None),
+            Err(why) => ("failed", None, Some(why)),
+        };
+        let (label, place) = (spec.location.label.clone(), spec.place());
+        TargetOutcome { label, place, result: result.to_owned(), backup, error, warning: None }
+    };
+    let targets: Vec<_> =
+        point_in_time::targets(from, session)?.specs.into_iter().map(remove).collect();
+    if targets.iter().all(|target| target.result == "absent") {
+        return Err(Failure::refused(PinRefusal::Unknown(name).to_string()));
+    }
+    Ok(json!(OnDemandAnswer { targets }))
+}
+
+fn ask_leader(
+    method: &'static str,
+    name: &PinName,
+    session: &mut Session,
+) -> Result<Value, Failure> {
+    let body = json!({ "name": name }).to_string();
+    let call = ClientCall::post("backups/pins", CallBody::Json(body.as_bytes()), SideEffect::Some);
+    let call = ClientCall { method, ..call.with_timeout(TimeoutPolicy::Transfer(WORK_MAX)) };
+    let response = session.client.send(call)?;
+    if response.lacks_route() {
+        return Err(Failure::refused("the server is too old for pinned backups: upgrade it"));
+    }
+    report_in(response)
+}

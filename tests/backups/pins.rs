@@ -1,0 +1,192 @@
+//! A pinned backup stays until it is unpinned, and is listed and restored by its name.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::backups::bucket::{BUCKET, Bucket};
+use crate::backups::clusters::{cluster, new_leader};
+use crate::backups::test_target::{TestTarget, await_backup, server};
+use crate::backups::urls::client;
+use crate::support::environment_number;
+use crate::support::faults::{Fault, Faults};
+use crate::support::server::{Options, Server};
+
+const FILE: &str = "pin-before-upgrade.b.gz";
+
+fn run(node: &Server, line: &str, status: i32) -> String {
+    client(node, &[], line, status)
+}
+
+fn pins(node: &Server) -> Value {
+    node.get("/backups").json()["targets"][0]["pins"].take()
+}
+
+/// Pins a database with one row, and then changes that row.
+fn pin_one_row(node: &Server) {
+    node.execute(&["INSERT INTO t(v) VALUES('old')"]);
+    assert!(run(node, "backups now --pin before-upgrade", 0).contains("pinned, before-upgrade"));
+    node.execute(&["UPDATE t SET v = 'new'"]);
+}
+
+fn assert_restores(node: &Server, options: &str) {
+    run(node, format!("restore --pin before-upgrade {options}").trim_end(), 0);
+    assert_eq!(node.value("SELECT group_concat(v) FROM t"), "old");
+}
+
+#[test]
+fn a_pin_is_listed_restored_and_deleted_by_its_name() {
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "timestamp": true, "keep": 1, "log": "100ms" }));
+    let node = server(&config);
+    pin_one_row(&node);
+    let listed = run(&node, "backups", 0);
+    assert!(listed.contains("1 row   verified      before-upgrade"), "{listed}");
+    target.unpack(FILE);
+
+    let stored = fs::read(target.folder().join(FILE)).unwrap();
+    assert!(run(&node, "backups now --pin before-upgrade", 1).contains("backups unpin"));
+    assert_eq!(fs::read(target.folder().join(FILE)).unwrap(), stored);
+    for name in ["../x", "Upper", "a_b", &"a".repeat(65)] {
+        run(&node, &format!("backups now --pin {name}"), 2);
+        assert_eq!(node.post("/backups/pins", &json!({ "name": name })).status(), 400);
+    }
+    assert!(run(&node, "restore --pin other", 2).contains("no target has a pin named other"));
+
+    // A plain restore does not choose the pin, although its file may be the newest.
+    run(&node, "backups sync", 0);
+    run(&node, &format!("restore --from {config}"), 0);
+    assert_eq!(node.value("SELECT v FROM t"), "new");
+    assert_restores(&node, "");
+    run(&node, "backups sync", 0);
+
+    assert!(run(&node, "backups unpin before-upgrade", 0).contains("deleted, before-upgrade"));
+    assert!(!target.names().iter().any(|name| name.contains("pin-")), "{:?}", target.names());
+    run(&node, "backups unpin before-upgrade", 1);
+    assert!(pins(&node).is_null());
+}
+
+/// `PIN_STEP_DAYS=1` takes a backup on each day.
+#[test]
+fn a_pin_survives_a_year_of_retention() {
+    let (target, faults) = (TestTarget::new(), Faults::prepare());
+    let keep = json!({ "within": "3d", "weekly": 2, "monthly": 2 });
+    let config = target.config(&json!({ "timestamp": true, "keep": keep }));
+    let options = Options::default().flags(&["-auto-backup", &config]);
+    let node = options.environment(faults.environment("one")).start();
+    node.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
+    pin_one_row(&node);
+    await_backup(&node);
+    let first = target.backups();
+    let step = usize::try_from(environment_number("PIN_STEP_DAYS", 15)).unwrap();
+    for day in (1..=366).step_by(step) {
+        faults.begin("one", Fault::Clock(day * 24 * 3600));
+        node.execute(&[&format!("UPDATE t SET v = {day}")]);
+        await_backup(&node);
+    }
+    let survivors: Vec<_> =
+        target.backups().into_iter().filter(|name| first.contains(name)).collect();
+    assert_eq!(survivors, [FILE]);
+    assert_restores(&node, "");
+}
+
+#[test]
+fn a_pin_survives_a_failover_and_the_loss_of_the_cluster_and_the_catalogue() {
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "timestamp": true, "keep": 1 }));
+    let mut nodes = cluster(&config);
+    pin_one_row(&nodes[1]);
+    nodes[0].kill9();
+    let leader = new_leader(&nodes[1..]);
+    for value in 0..3 {
+        leader.execute(&[&format!("UPDATE t SET v = {value}")]);
+        await_backup(leader);
+    }
+    assert_eq!(target.backups().len(), 2, "{:?}", target.backups());
+    assert_eq!(pins(leader)[0]["name"], "before-upgrade");
+    drop(nodes);
+    fs::remove_file(target.folder().join("b.gz.catalogue.json")).unwrap();
+    assert_restores(&Server::fresh(), &format!("--from {config}"));
+}
+
+#[test]
+fn an_encrypted_pin_at_an_append_only_target_survives_prune() {
+    let (target, fresh) = (TestTarget::new(), Server::fresh());
+    let key = target.beside("key").display().to_string();
+    let recipient = run(&fresh, &format!("keygen -q -o {key}"), 0);
+    let config = target.config(&json!({
+        "timestamp": true, "keep": 1, "append_only": true,
+        "encrypt": { "recipients": [recipient.trim()] },
+    }));
+    let node = server(&config);
+    pin_one_row(&node);
+    await_backup(&node);
+    node.execute(&["UPDATE t SET v = 'newer'"]);
+    await_backup(&node);
+    assert!(!run(&node, &format!("prune --from {config}"), 0).contains("copies 0"));
+    assert!(run(&node, "backups unpin before-upgrade", 1).contains("--from"));
+    run(&fresh, &format!("restore --pin before-upgrade --from {config}"), 2);
+    assert_restores(&fresh, &format!("--from {config} --identity {key}"));
+    run(&node, &format!("backups unpin before-upgrade --from {config}"), 0);
+    assert!(pins(&node).is_null());
+}
+
+#[test]
+fn a_changed_or_missing_pin_is_reported_and_never_restored() {
+    let target = TestTarget::new();
+    let node = server(&target.config(&json!({ "compress": "none" })));
+    pin_one_row(&node);
+    let path = target.folder().join(FILE);
+    let mut stored = fs::read(&path).unwrap();
+    let value = memchr::memmem::rfind(&stored, b"old").unwrap();
+    stored[value] = b'O';
+    fs::write(&path, &stored).unwrap();
+    assert!(run(&node, "restore --pin before-upgrade", 7).contains("has changed"));
+    fs::write(&path, &stored[..100]).unwrap();
+    assert_eq!(pins(&node)[0]["health"], "broken");
+    fs::remove_file(&path).unwrap();
+    assert_eq!(pins(&node)[0]["health"], "missing");
+    run(&node, "restore --pin before-upgrade", 7);
+    assert_eq!(node.value("SELECT v FROM t"), "new");
+}
+
+#[test]
+fn a_command_gets_a_pin_only_if_it_stores_each_name_separately() {
+    for timestamp in [true, false] {
+        let target = TestTarget::new();
+        fs::create_dir(target.folder()).unwrap();
+        let file = format!("f={}/$QUORLITE_BACKUP_NAME", target.folder().display());
+        let sub = json!({
+            "command": format!("{file}; cat > $f.part && mv $f.part $f"),
+            "fetch": format!("{file}; cat $f 2>/dev/null || [ ! -e $f ]"),
+            "remove": format!("{file}; rm -f $f"),
+        });
+        let config = target.exec_config(&sub, &json!({ "timestamp": timestamp }));
+        let node = server(&config);
+        if timestamp {
+            pin_one_row(&node);
+            assert_restores(&node, &format!("--from {config}"));
+            run(&node, "backups unpin before-upgrade", 0);
+        } else {
+            assert!(run(&node, "backups now --pin a", 1).contains("timestamp"));
+        }
+        assert!(!target.names().iter().any(|name| name.contains("pin-")), "{:?}", target.names());
+    }
+}
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn a_bucket_keeps_a_pin() {
+    let (bucket, node) = (Bucket::start(), Server::fresh());
+    node.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
+    run(
+        &node,
+        &format!("backups add s3://{BUCKET}/app --endpoint http://{}", bucket.proxy.address),
+        0,
+    );
+    pin_one_row(&node);
+    assert_eq!(pins(&node)[0]["health"], "verified");
+    assert_restores(&node, "");
+    run(&node, "backups unpin before-upgrade", 0);
+    assert!(!bucket.names().iter().any(|name| name.contains("pin-")), "{:?}", bucket.names());
+}
