@@ -84,6 +84,12 @@ impl StepCondition {
 }
 
 impl SessionStep {
+    /// Whether the step is part of a script, or empties a whole table. See `api::hrana::lost_pragmas`.
+    pub(in crate::db) fn is_of_tool(&self) -> bool {
+        let has = |word| scan::has_word(&self.statement.sql, word);
+        !self.wants_rows || has("DELETE") && !has("WHERE")
+    }
+
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
         let mut kind = StepAction::of(&statement.sql);
@@ -223,8 +229,8 @@ impl StepError {
         let message = "this statement could change other rows through a foreign key, and a client \
                        like this one has just sent PRAGMA foreign_keys=OFF in a session that has \
                        closed. To run without foreign keys, send the pragma in one script with the \
-                       statements that need it, or end the program's URL with /foreign-keys-off/. \
-                       To allow the change, send PRAGMA foreign_keys=ON";
+                       statements that need it, or end the program's URL with /foreign-keys-off/, \
+                       including the last slash. To allow the change, send PRAGMA foreign_keys=ON";
         Self::new(SESSION_CLOSES, message)
     }
 
@@ -246,7 +252,7 @@ pub(crate) struct SessionContext {
     /// Whether its last statement was the COMMIT of a lost transaction.
     #[serde(default)]
     pub(crate) has_failed_commit: bool,
-    pub(in crate::db) last_insert_id: i64,
+    pub(crate) last_insert_id: i64,
     pub(in crate::db) changes: u64,
     pub(crate) total_changes: u64,
     /// Whether the session has set `last_insert_id` and `changes`.

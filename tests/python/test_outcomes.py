@@ -77,6 +77,14 @@ class SameLeader(OutcomeTest):
         self.assertEqual((cursor.fetchall(), cursor.rowcount), ([(1, 6), (2, 7)], 2))
         self.assertEqual(self.rows(), [6, 7])
 
+    def test_the_next_session_has_the_row_id(self) -> None:
+        self.db.execute("CREATE TABLE IF NOT EXISTS w(k PRIMARY KEY) WITHOUT ROWID")
+        self.relay.drop_response = b"INSERT"
+        self.db.execute("INSERT INTO t(rowid, a) VALUES (42, 1)")
+        self.assertEqual(self.db.execute("REPLACE INTO w VALUES (1)").lastrowid, 42)
+        self.db.execute("INSERT INTO t VALUES (last_insert_rowid())")
+        self.assertEqual(self.rows(), [1, 42])
+
     def test_returned_text_is_reported_as_lost(self) -> None:
         self.relay.drop_response = b"INSERT"
         cursor = self.db.execute(f"{INSERT} RETURNING 'text'", [1])
@@ -152,6 +160,18 @@ class Tickets(OutcomeTest):
         self.relay.repeat = b"INSERT"
         self.assertEqual(self.db.execute(INSERT, [1]).lastrowid, 1)
         self.assertEqual(self.rows(), [1])
+
+    def test_the_refusal_of_a_proxy_does_not_repeat_a_write(self) -> None:
+        def refuse_lookups() -> None:
+            self.relay.drop_response = b"outcome_of"
+
+        for count, status in enumerate((408, 429), 1):
+            db = self.connect(0.2)
+            self.relay.instead = b"HTTP/1.1 %d No\r\nContent-Length: 0\r\n\r\n" % status
+            self.relay.drop_response, self.relay.after_drop = b"INSERT", refuse_lookups
+            self.assertRaises(OutcomeUnknown, db.execute, INSERT, [1])
+            self.relay.drop_response = None
+            self.assertEqual(self.rows(), [1] * count)
 
     def test_a_write_is_one_request(self) -> None:
         self.relay.sent = b""

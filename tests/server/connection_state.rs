@@ -10,7 +10,7 @@ use crate::support::server::Server;
 const WARNING: &str = "X-QUORLITE-WARNING";
 const EARLIER: &str = "of an earlier request";
 const UNSET: &str = "has returned 0";
-const UNUSED: &str = "before any statement used it";
+const UNUSED: &str = "has ended with its request";
 
 const SCHEMA: &str = "
     CREATE TABLE parent(id INTEGER PRIMARY KEY, name UNIQUE);
@@ -87,6 +87,36 @@ fn only_the_use_of_an_earlier_counter_is_warned_of() {
 }
 
 #[test]
+fn a_call_in_a_trigger_or_in_returning_does_not_hide_that_an_insert_was_ignored() {
+    let server = start();
+    server.execute(&[
+        "CREATE TRIGGER peek BEFORE INSERT ON parent BEGIN SELECT last_insert_rowid(); END",
+        "INSERT INTO parent VALUES(7, 'a')",
+    ]);
+    let child = "INSERT INTO child SELECT coalesce(nullif(last_insert_rowid(), 0), 7), 0";
+    for get_or_create in [
+        "INSERT OR IGNORE INTO parent(name) VALUES('a')",
+        "INSERT INTO parent(name) VALUES('a') ON CONFLICT DO UPDATE SET name = name \
+         RETURNING last_insert_rowid()",
+    ] {
+        server.execute(&["REPLACE INTO parent VALUES(100, 'other')"]);
+        server.execute(&[get_or_create, child]);
+    }
+    assert_eq!(server.value("SELECT group_concat(parent) FROM child"), "7,7");
+}
+
+#[test]
+fn a_load_makes_the_counters_unknown() {
+    let server = start();
+    for file in [server.get("/db/backup").body, b"INSERT INTO parent VALUES(9, 'z');".to_vec()] {
+        server.execute(&["INSERT INTO parent VALUES(1, 'a')"]);
+        assert!(server.post_bytes("/db/load", &file).is_success());
+        let (error, _) = write(&server, &["INSERT INTO child VALUES(last_insert_rowid(), 0)"]);
+        assert!(error.as_str().is_some_and(|text| text.contains("is unknown")), "{error}");
+    }
+}
+
+#[test]
 fn a_write_that_needs_a_lost_counter_fails_every_time() {
     let mut server = start();
     server.execute(&["INSERT INTO parent VALUES(1, 'a')"]);
@@ -105,7 +135,7 @@ fn a_write_that_needs_a_lost_counter_fails_every_time() {
     }
     assert_eq!(server.value("SELECT count(*) FROM child"), 0);
     // A trigger must not make its table unusable.
-    let logged = ["INSERT INTO logged VALUES(1)"];
+    let logged = ["WITH changes(a) AS (SELECT 1) INSERT INTO logged SELECT a FROM changes"];
     for (error, warning) in [closing(&server, "/v2/pipeline", &logged), write(&server, &logged)] {
         assert!(error.is_null() && warning.contains(UNSET), "{error} {warning}");
     }
@@ -179,4 +209,6 @@ fn a_url_turns_foreign_keys_off_for_one_program() {
     assert_eq!(server.post("/foreign-keys-off/db/execute", &json!(["SELECT 1"])).status(), 404);
     let (_, warning) = closing(&server, "/v2/pipeline", &["PRAGMA foreign_keys=OFF"]);
     assert!(warning.contains("/foreign-keys-off/"), "{warning}");
+    let (error, warning) = closing(&server, "/v2/pipeline", &["DELETE FROM p"]);
+    assert!(error.is_null() && warning.contains("without its foreign key actions"), "{warning}");
 }

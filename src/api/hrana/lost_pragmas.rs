@@ -3,8 +3,16 @@
 //! Such a pragma cannot be refused, because each tool sends it before it rebuilds a table. Nor can
 //! it hold for later sessions, which may be those of another program. They keep enforcing foreign
 //! keys, but a cascade might then delete rows that the tool means to keep. For a short time, a
-//! statement with such an action therefore fails. This list only ever causes that error: it never
-//! changes what a statement does.
+//! statement with such an action therefore fails.
+//!
+//! Two kinds of statement run without foreign keys instead, with a warning: those of a script, and
+//! a DELETE without WHERE. This is a guess, and it is wrong if another program of the same kind has
+//! sent them. It stays because released programs rely on it, and no fact can replace it:
+//!
+//! * Python's `libsql` discards every error of `executescript()`, so a refusal runs half a script.
+//! * A refusal stops drizzle-seed, which empties all tables. A cascade would lose the child rows of
+//!   a tool that empties a table to fill it again.
+//! * JavaScript's client alternates between sockets, so the socket does not identify a program.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

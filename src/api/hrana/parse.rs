@@ -51,6 +51,8 @@ pub(in crate::api) struct Pipeline {
     pub(in crate::api) baton: Option<String>,
     pub(in crate::api) requests: Vec<HranaRequest>,
     pub(super) ticket: TicketUse,
+    /// The `last_insert_rowid()` of a new session that replaces a lost one.
+    pub(super) last_row_id: i64,
 }
 
 /// What a body has to do with a ticket. All but `None` ask for a new one.
@@ -120,7 +122,7 @@ pub(in crate::api) fn parse(
     body: &[u8],
     endpoint: HranaEndpoint,
 ) -> Result<Pipeline, BadHranaBody> {
-    let WireBody { baton, requests, stmt, batch, wants_ticket, ticket, outcome_of } =
+    let WireBody { baton, requests, stmt, batch, wants_ticket, ticket, outcome_of, last_row_id } =
         serde_json::from_slice(body)?;
     let ticket = match (ticket, outcome_of) {
         _ if endpoint != HranaEndpoint::Pipeline => TicketUse::None,
@@ -147,11 +149,12 @@ pub(in crate::api) fn parse(
     if requests.iter().rev().skip(1).any(|request| matches!(request, HranaRequest::Close)) {
         return Err(BadHranaBody::AfterClose);
     }
-    Ok(Pipeline { baton, requests, ticket })
+    Ok(Pipeline { baton, requests, ticket, last_row_id: last_row_id.unwrap_or(0) })
 }
 
 #[derive(Deserialize)]
 struct WireBody {
+    last_row_id: Option<i64>,
     baton: Option<String>,
     requests: Option<Vec<WireRequest>>,
     stmt: Option<WireStatement>,

@@ -109,7 +109,7 @@ impl HranaCaller<'_> {
         &mut self,
         pipeline: Pipeline,
     ) -> Result<PipelineResponse, PipelineError> {
-        let Pipeline { baton, requests, .. } = pipeline;
+        let Pipeline { baton, requests, last_row_id, .. } = pipeline;
         let Api { node, settings, used_batons, .. } = self.api;
         // This keeps the session, so that the client can send less at a time.
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
@@ -120,6 +120,7 @@ impl HranaCaller<'_> {
             &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
             let mut context = SessionContext::new(self.foreign_keys);
+            context.last_insert_id = last_row_id;
             if !self.keeps_sessions {
                 context.counter_origins = [CounterOrigin::Unknown; 2];
             }

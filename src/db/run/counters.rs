@@ -114,17 +114,16 @@ impl Counter {
         }
     }
 
-    /// Whether an observed call is the statement's own, and can affect what it stores. This chooses
-    /// only between an error and a warning. A trigger that logs `changes()` must not make every
-    /// write to its table fail.
+    /// Whether an observed call is the statement's own, and can affect what it stores. A trigger
+    /// that logs `changes()` must not make every write to its table fail.
     fn is_requested_by(self, sql: &str) -> bool {
         if !scan::contains(sql, self.function()) {
             return false;
         }
-        let mut tokens = non_blank(sql).take_while(|token| !token.is_word("RETURNING")).peekable();
+        let mut tokens = non_blank(sql).take_while(|token| !token.is_word("RETURNING"));
         while let Some(token) = tokens.next() {
             if token.name().is_some_and(|name| name.eq_ignore_ascii_case(self.function()))
-                && tokens.peek().is_some_and(|next| next.is_sign("("))
+                && tokens.clone().take(2).map(|token| token.text).eq(["(", ")"])
             {
                 return true;
             }
@@ -134,8 +133,8 @@ impl Counter {
 
     fn refusal(self) -> Error {
         let message = format!(
-            "the value of {}() is unknown, because the client has closed its session, or the \
-             leader has changed or restarted. Send this statement in one request or transaction \
+            "the value of {}() is unknown, because the client has closed its session, the \
+             leader has changed or restarted, or a file was loaded. Send this statement in one request or transaction \
              with the write that sets the value, or use the value in that write's response",
             self.function()
         );
@@ -265,7 +264,8 @@ impl Drop for CounterWatch<'_> {
                 _ if !was_read => {}
                 CounterOrigin::Earlier(value) if self.is_write => {
                     warnings.add(StateWarning::EarlierCounter);
-                    adopted = Some(value);
+                    // Later statements of the request get the value that this one has asked for.
+                    adopted = counter.is_requested_by(self.sql).then_some(value);
                 }
                 CounterOrigin::Unset if !counter.is_requested_by(self.sql) => {}
                 _ => warnings.add(StateWarning::UnsetCounter),

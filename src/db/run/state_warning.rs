@@ -20,11 +20,18 @@ pub(crate) enum StateWarning {
     UnusedState,
     /// The same for `PRAGMA foreign_keys=OFF` in a session.
     UnusedKeysOff,
+    /// A statement has run without foreign keys, because its client may have sent that pragma.
+    SkippedKeyActions,
 }
 
 impl StateWarning {
-    const ALL: [Self; 4] =
-        [Self::EarlierCounter, Self::UnsetCounter, Self::UnusedState, Self::UnusedKeysOff];
+    const ALL: [Self; 5] = [
+        Self::EarlierCounter,
+        Self::UnsetCounter,
+        Self::UnusedState,
+        Self::UnusedKeysOff,
+        Self::SkippedKeyActions,
+    ];
 
     pub(crate) fn message(self) -> &'static str {
         match self {
@@ -39,14 +46,19 @@ impl StateWarning {
                  Send both statements in one request, or use the values in the first response"
             }
             Self::UnusedState => {
-                "a temporary object or a pragma has ended with its request before any statement \
-                 used it. Later requests will not have it, and a table name will then refer to the \
-                 permanent table. Send it in one request with the statements that need it"
+                "a temporary object or a pragma has ended with its request, so later requests will \
+                 not have it. Send it in one request with the statements that need it"
             }
             Self::UnusedKeysOff => {
                 "PRAGMA foreign_keys=OFF has ended with its session before any statement used it. \
-                 Later sessions enforce foreign keys, except in DROP TABLE and ALTER TABLE. To \
-                 turn them off for one program, end its URL with /foreign-keys-off/"
+                 To turn foreign keys off for one program, end its URL with /foreign-keys-off/, \
+                 including the last slash"
+            }
+            Self::SkippedKeyActions => {
+                "a statement has run without its foreign key actions, because a client with the \
+                 same user and User-Agent has just sent PRAGMA foreign_keys=OFF. If that was \
+                 another program, look for orphaned rows with PRAGMA foreign_key_check, and end \
+                 that program's URL with /foreign-keys-off/"
             }
         }
     }

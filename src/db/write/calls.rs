@@ -19,6 +19,7 @@ use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::session_step::ResultBudget;
+use crate::db::run::state_warning::StateWarning;
 use crate::db::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepError, TempDatabase,
 };
@@ -281,10 +282,13 @@ impl Applier {
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
         // A statement that cannot be compiled gets its own error below.
-        if called.context.forbids_key_actions(class)
-            && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true)
-        {
-            return Ok(SessionStepResult::Failed(StepError::unexpected_key_action()));
+        let has_unwanted_actions = called.context.forbids_key_actions(class)
+            && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true);
+        if has_unwanted_actions {
+            if !step.is_of_tool() {
+                return Ok(SessionStepResult::Failed(StepError::unexpected_key_action()));
+            }
+            called.context.warnings.add(StateWarning::SkippedKeyActions);
         }
         let run = Executor {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
@@ -294,7 +298,7 @@ impl Applier {
             ..self.executor(RowsOf::All, false)
         };
         let CallResult { context, results, .. } = called;
-        let spares_keys = context.suspends_foreign_keys(class);
+        let spares_keys = has_unwanted_actions || context.suspends_foreign_keys(class);
         let mut perform = || run.perform(step, context, results, None);
         let done = if spares_keys {
             without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?

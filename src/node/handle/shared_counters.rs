@@ -24,6 +24,11 @@ impl SharedCounters {
         })
     }
 
+    /// Forgets the counters, because a load may remove or replace the rows that they refer to.
+    pub(super) fn clear(&self) {
+        os::lock(&self.0).1 = CounterValues::default();
+    }
+
     /// Stores the counters that an acknowledged request has set.
     pub(super) fn store(&self, term: Term, values: CounterValues) {
         let (stored_in, stored) = &mut *os::lock(&self.0);

@@ -135,6 +135,9 @@ impl Handle {
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
+        if matches!(work, Work::Load { .. } | Work::Script { .. }) {
+            self.inner.counters.clear();
+        }
         let await_remedy = |refusal: &str| {
             if refusal == HANDING_OVER {
                 self.await_hand_over();

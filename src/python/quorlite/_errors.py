@@ -58,6 +58,8 @@ class Failure(NamedTuple):
     code: str
     message: str
     extended_code: str | None = None
+    # Whether something other than a node has answered, so that the request may still have run.
+    is_from_proxy: bool = False
 
     @property
     def loses_transaction(self) -> bool:

@@ -111,6 +111,11 @@ def pipeline_body(baton: str | None, steps: Sequence[Step], ticket: str | None =
     )
 
 
+def opening_body(pragmas: Sequence[Step], last_rowid: int) -> bytes:
+    """Begins a session with the state of a lost one."""
+    return b'{"last_row_id":%d,%b' % (last_rowid, pipeline_body(None, pragmas)[1:])
+
+
 def closing_body(baton: str) -> bytes:
     return b'{"baton":"%b","requests":[{"type":"close"}]}' % baton.encode()
 

@@ -153,9 +153,10 @@ def _refusal(status: int, link: Link) -> Failure:
         return Failure("UNAUTHORIZED", "the login is missing, wrong, or has no permission")
     if status == 404:
         advice = "check the address, which has a path only behind a proxy, and names no database"
-        return Failure("BAD_REQUEST", f"{link.node} has answered with status 404: {advice}")
-    if status < 500:
-        return Failure("BAD_REQUEST", message)
+        message = f"{link.node} has answered with status 404: {advice}"
+    # A gateway may time out after it has passed the request on.
+    if status < 500 and status != 408:
+        return Failure("BAD_REQUEST", message, is_from_proxy=True)
     return Failure(UNKNOWN if link.has_sent else UNAVAILABLE, message)
 
 

@@ -260,7 +260,7 @@ class Session:
                 why = unserved.failure.message
                 if unserved.failure.code not in (UNAVAILABLE, UNKNOWN) or not may_try_again():
                     break
-        if failure.code in _TICKET_REFUSED:
+        if failure.code in _TICKET_REFUSED and not failure.is_from_proxy:
             # The request was refused. It has run only if a proxy has also sent it elsewhere.
             return None
         raise _InDoubt(Failure(UNKNOWN, f"{failure.message}, and then: {why}"))
@@ -295,8 +295,8 @@ class Session:
         return answer
 
     def _open(self) -> None:
-        """Begins a session with the pragmas of the last one."""
-        body = _hrana.pipeline_body(None, list(self.context.pragmas.values()))
+        """Begins a session with the pragmas and the row id of the last one."""
+        body = _hrana.opening_body(list(self.context.pragmas.values()), self.context.last_rowid)
         answer = self._call_pipeline(body, False)
         if answer.failure:
             raise Unserved(answer.failure)

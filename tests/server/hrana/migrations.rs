@@ -204,17 +204,17 @@ fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
 }
 
 #[test]
-fn a_lost_pragma_never_turns_foreign_keys_off_in_another_session() {
+fn a_script_and_the_emptying_of_a_table_get_the_pragma_that_was_lost() {
     let server = start();
     closing(&server, &["PRAGMA foreign_keys=OFF"]);
-    for (sql, code) in [
-        ("DELETE FROM posts WHERE id = 1", "SESSION_CLOSES"),
-        ("DELETE FROM posts", "SESSION_CLOSES"),
-        ("INSERT INTO items VALUES(9)", "SQLITE_CONSTRAINT"),
-    ] {
-        let script = json!({ "type": "execute", "stmt": { "sql": sql, "want_rows": false } });
-        let results = Stream::to(server.http()).send(&[script]).unwrap();
-        assert_eq!(results[0]["error"]["code"], code, "{sql}");
-    }
-    assert_as_on_a_plain_file(&server, &[]);
+    let sql = "DELETE FROM posts WHERE id = 1";
+    let script = json!({ "type": "execute", "stmt": { "sql": sql, "want_rows": false } });
+    Stream::to(server.http()).send(&[script, json!({"type": "close"})]).unwrap();
+    assert_as_on_a_plain_file(&server, &[sql]);
+    let orphan = json!({ "sql": "INSERT INTO items VALUES(9)", "want_rows": false });
+    let orphan = Stream::to(server.http()).send(&[json!({ "type": "execute", "stmt": orphan })]);
+    assert_eq!(orphan.unwrap()[0]["error"]["code"], "SQLITE_CONSTRAINT");
+    std::fs::remove_file(server.scratch().join("plain.db")).unwrap();
+    closing(&server, &["DELETE FROM posts"]);
+    assert_as_on_a_plain_file(&server, &["DELETE FROM posts"]);
 }
