@@ -42,7 +42,7 @@ impl Denial {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::Permission::{Backup, Execute, Query};
+    use crate::auth::Permission::{Backup, Execute, Query, Status};
     use crate::auth::{KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_OR_BACKUP};
 
     #[test]
@@ -54,7 +54,8 @@ mod tests {
             (SETTINGS_OR_BACKUP, "backup"),
             (PROMOTE, "promote"),
             (KILL, "kill"),
-            (OWN_WORK, "query"),
+            (OWN_WORK, "kill"),
+            (Needed::OneOf(&[Backup, Status]), "status"),
         ] {
             let denial = Denial::of(own, everybody, needed);
             assert_eq!(denial.to_header(), format!("lacks={lacks}; has=ui"));

@@ -127,6 +127,15 @@ const FURTHER: [(&str, &[Needed<'static>]); 5] = [
     ("kill", &[KILL, OWN_WORK]),
 ];
 
+/// All permissions in the order in which advice prefers them. Those that expose no rows come first.
+/// `settings` is nearly `all`, because its holder can grant any permission.
+#[rustfmt::skip]
+const NARROWEST_FIRST: [&str; Permission::ALL.len() + FURTHER.len()] = [
+    "ready", "ui", "status", "cdc-hwm-update", "kill", "snapshot", "leader-ops", "promote",
+    "demote", "remove", "query", "execute", "backup", "load", "join-read-only", "join-read-replica",
+    "join", SETTINGS_NAME, "all",
+];
+
 fn further_bit(place: usize) -> u32 {
     1 << (Permission::ALL.len() + place)
 }
@@ -169,17 +178,18 @@ impl Permissions {
     }
 
     /// The fewest permissions with which this set would satisfy `needed`. Of several that would
-    /// do, it names the one that was made for the purpose.
+    /// do, it names the one that gives the least access.
     pub(super) fn lacking(self, needed: Needed<'_>) -> Vec<&'static str> {
-        let further = FURTHER.iter().find(|it| it.1[0] == needed).map(|it| it.0);
+        let rank = |name: &&str| NARROWEST_FIRST.iter().position(|listed| listed == name);
         match needed {
             Needed::All(all) => {
                 let lacks = |one: &&Permission| !self.cover(Needed::All(&[**one]));
                 all.iter().filter(lacks).map(|one| one.name()).collect()
             }
             Needed::OneOf(any) => {
-                let first = || any.iter().find(|one| **one != All).map(|one| one.name());
-                further.or_else(first).into_iter().collect()
+                let further = FURTHER.iter().filter(|(_, covered)| covered.contains(&needed));
+                let names = any.iter().map(|one| one.name()).chain(further.map(|(name, _)| *name));
+                names.min_by_key(rank).into_iter().collect()
             }
         }
     }
@@ -207,6 +217,13 @@ mod tests {
         }
         for wrong in ["", "ALL", "exec", "join-read", "leader_ops"] {
             assert_eq!(Permission::named(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn every_permission_has_a_rank() {
+        for name in Permissions(u32::MAX).names() {
+            assert!(NARROWEST_FIRST.contains(&name.as_str()), "{name}");
         }
     }
 

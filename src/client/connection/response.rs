@@ -54,9 +54,17 @@ impl ServerResponse {
                 let grant =
                     advice!("quorlite users perms {} {}", user, all.trim_start_matches(','))
                         .and([settings.cluster_options.clone(), advice!("-u ADMIN")]);
+                // A session is refused before the server has seen its statements.
+                let is_session =
+                    ["/pipeline", "/cursor"].iter().any(|end| self.url.path().ends_with(end));
+                let or_execute = if is_session && lacks == "query" {
+                    " (to write without reading, execute is enough)"
+                } else {
+                    ""
+                };
                 format!(
-                    "the password is right, but {user} lacks the permission {lacks}. A user ADMIN \
-                     with the permission settings grants it: {grant}"
+                    "the password is right, but {user} lacks the permission {lacks}{or_execute}. \
+                     A user ADMIN with the permission settings grants it: {grant}"
                 )
             }
         };
