@@ -30,6 +30,8 @@ pub(crate) mod source;
 pub(crate) mod throttle;
 pub(crate) mod versions;
 
+use std::path::{Path, PathBuf};
+
 #[cfg(test)]
 pub(crate) use backend::FileMetadata;
 pub(crate) use backend::{
@@ -102,6 +104,12 @@ impl BackendConfig {
         let link = self.link.fork();
         link.wait_always();
         Self { link, ..self.clone() }
+    }
+
+    /// The directory that holds the backups, if the target is one.
+    pub(crate) fn directory(&self) -> Option<PathBuf> {
+        let file = (self.kind == "file").then(|| folder::path(self.sub.clone()).ok())??;
+        file.parent().map(Path::to_owned)
     }
 
     pub(crate) fn is_bucket(&self) -> bool {

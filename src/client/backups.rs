@@ -21,9 +21,11 @@ use super::point_in_time::{self, FoundTargets, config_file, unnamed};
 use super::private_folder;
 use super::screen::message;
 use super::session::{self, Session};
+use super::sidecar::Sidecar;
 use super::terminal::warn;
 use super::values::read_duration;
 use crate::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
+use crate::os::fs;
 use crate::restore::{
     ArchiveError, BackupInventory, PinName, VerifiedBackup, inventory, local_time, verify,
 };
@@ -334,7 +336,7 @@ impl VerifyCommand {
             let _waiting = terminal.spinner("verifying");
             let (scratch, _removed) = point_in_time::scratch_in(&folder)?;
             let verified = verify(&spec.location, spec.has_log(), &command, &scratch)
-                .map_err(|error| with_advice(error).in_folder(&folder, os::SET_TMPDIR))?;
+                .map_err(|error| with_advice(error, &spec).in_folder(&folder, os::SET_TMPDIR))?;
             if let Some(text) = &verified.question {
                 warn(format_args!("a restore would ask: {text}"));
             }
@@ -392,11 +394,25 @@ fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
     doubt.map_or(Ok(()), |why| Err(Failure::usage(format!("nothing was removed: {why}"))))
 }
 
-fn with_advice(error: ArchiveError) -> ArchiveError {
+fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {
     let ArchiveError::Damaged(why) = error else { return error };
+    if let Some(file) = newest_manual_backup(spec) {
+        return ArchiveError::Damaged(format!(
+            "nothing was verified: this directory holds files of the command backup or dump, and \
+             verify reads only targets of scheduled backups. To check the newest file, run: {}",
+            advice!("quorlite restore --dry-run --offline {}", file.display())
+        ));
+    }
     ArchiveError::Damaged(format!(
         "{why}. A restore may still work from an older backup. Check the target, and take a backup"
     ))
+}
+
+/// Returns the newest manual backup, if the target is a directory without scheduled backups.
+fn newest_manual_backup(spec: &TargetSpec) -> Option<PathBuf> {
+    let paths = spec.location.files_of_unused_directory()?;
+    let backups = paths.into_iter().filter(|path| path.is_file() && Sidecar::read(path).is_some());
+    backups.max_by_key(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
 }
 
 /// Does `work` at each target and prints its result. The first failure gives the exit status.

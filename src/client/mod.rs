@@ -245,10 +245,16 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     let client = Client::new(ConnectionSettings::from(&arguments.connection, terminal)?)?;
     let (identities, downloads) = (OnceCell::new(), OnceCell::new());
     let session = &mut Session { client, terminal, output, identities, downloads };
-    match arguments.command {
+    let outcome = match arguments.command {
         None => shell::run_default(arguments.batch, session),
         Some(command) => dispatch(command, session),
-    }?;
+    };
+    if let Err(mut failure) = outcome {
+        if let Some(explanation) = session.client.explain_no_leader(&failure) {
+            failure.text += &format!("\n{explanation}");
+        }
+        return Err(failure);
+    }
     Ok(session.output.flush()?)
 }
 

@@ -7,9 +7,10 @@ use serde_json::Value;
 
 use super::downloads::Downloads;
 use super::store::{ArchiveError, ArchiveStore};
-use crate::backends::BackendConfig;
+use crate::backends::{BackendConfig, CATALOGUE, LOG, METADATA};
 use crate::encrypt::{EncryptionKeys, Identities, KeyError};
 use crate::fields::{ConfigError, Fields};
+use crate::os::fs;
 use crate::util::stop::Stop;
 
 /// Each target costs threads, memory and a copy of the database on the disk.
@@ -52,6 +53,19 @@ pub(crate) fn parse_targets<T>(
 }
 
 impl TargetLocation {
+    /// Lists the target, if it is a directory that shows no sign of scheduled backups.
+    pub(crate) fn files_of_unused_directory(&self) -> Option<Vec<PathBuf>> {
+        let entries = fs::read_dir(self.address.directory()?).ok()?;
+        let paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        let is_scheduled = |path: &PathBuf| {
+            let name = path.to_string_lossy();
+            name.ends_with(CATALOGUE)
+                || name.ends_with(METADATA)
+                || name.ends_with(LOG) && path.is_dir()
+        };
+        (!paths.iter().any(is_scheduled)).then_some(paths)
+    }
+
     pub(crate) fn new(address: BackendConfig) -> Self {
         let (label, identity_files, given_identities, downloads, skipped) = Default::default();
         Self {

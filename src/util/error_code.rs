@@ -49,9 +49,12 @@ pub(crate) const MEMORY_BUSY: &str =
 pub(crate) const KILLED: &str = "was killed on request";
 pub(crate) const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
 
+/// rqlite's error if a node knows of no leader.
+pub(crate) const NO_LEADER: &str = "leader not found";
+
 /// How rqlite's errors begin if the node is unavailable for a while.
 const NOT_READY: [&str; 6] = [
-    "leader not found",
+    NO_LEADER,
     "leadership was not confirmed",
     "not leader",
     "stale read",

@@ -2,6 +2,8 @@
 
 pub(crate) mod backup;
 #[cfg(test)]
+mod common_errors;
+#[cfg(test)]
 mod conflicts;
 mod connection;
 #[cfg(test)]

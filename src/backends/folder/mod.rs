@@ -416,7 +416,7 @@ fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
 }
 
 /// Reads the path of a backup to read, which may also be given in one piece.
-fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
+pub(super) fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
     let path = match (sub.text("dir")?, sub.text("name")?) {
         (Some(folder), Some(name)) => Path::new(&folder).join(name),
         (None, None) => PathBuf::from(sub.required_text("path")?),

@@ -42,7 +42,7 @@ impl Client {
     }
 
     /// The settings of a quiet client that begins with the node in use.
-    fn settings_from_node(&self) -> ConnectionSettings {
+    pub(super) fn settings_from_node(&self) -> ConnectionSettings {
         let mut settings = self.settings().clone();
         let place = settings.nodes.iter().position(|node| node == self.node());
         settings.nodes.rotate_left(place.unwrap_or(0));

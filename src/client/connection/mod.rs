@@ -8,6 +8,7 @@
 //! | password   | reads passwords and hides them in messages |
 //! | client     | requests over `ureq`, with failover        |
 //! | killable   | Ctrl-C, kills, and the cause of a timeout  |
+//! | no_leader  | the cause of "leader not found"            |
 //! | response   | responses and HTTP errors                  |
 //! | liveness   | notices a frozen node during a long wait   |
 //! | lost       | transport errors                           |
@@ -21,6 +22,7 @@ mod client;
 mod killable;
 mod liveness;
 mod lost;
+mod no_leader;
 mod own_mark;
 mod password;
 mod redirect;

@@ -161,6 +161,12 @@ impl<'s> Shell<'s> {
         let has_colours = self.session.terminal.has_colours();
         let (before, after) = if has_colours { (screen::RED, screen::PLAIN) } else { ("", "") };
         let mark = format!("{before}ERR!{after}");
+        let explanation = match &shell_error {
+            ShellError::Sql(failure) | ShellError::Other(failure) => {
+                self.session.client.explain_no_leader(failure)
+            }
+            ShellError::Unchecked => None,
+        };
         let text = match shell_error {
             ShellError::Sql(failure) => format!("Error: {failure}"),
             ShellError::Other(failure) if failure.status == Status::Unreachable => {
@@ -170,7 +176,12 @@ impl<'s> Shell<'s> {
             }
             other => format!("{mark} {other}"),
         };
-        Ok(writeln!(self.session.output, "{}", screen::message(text))?)
+        writeln!(self.session.output, "{}", screen::message(text))?;
+        if let Some(explanation) = explanation {
+            self.session.output.flush()?;
+            self.session.terminal.remark(explanation);
+        }
+        Ok(())
     }
 
     /// Sends a GET request and fails on an error status.

@@ -322,6 +322,12 @@ impl Consensus {
             if !member.is_voter {
                 return Err(refused("the node does not vote, so it cannot lead"));
             }
+            if member.node_id() == self.own.node_id() {
+                return Err(MemberError::Refused(format!(
+                    "cannot find peer: node {name} is already the leader. To move the leadership \
+                     away from it, name another voter of: quorlite nodes"
+                )));
+            }
             return Ok(member.node_id());
         }
         let own = self.own.node_id();
