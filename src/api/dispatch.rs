@@ -15,6 +15,7 @@ use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
 use crate::node::past_terms;
 use crate::os::PastUse;
+use crate::stats::latency::RequestTimer;
 use crate::stats::{self, Stat};
 use crate::util::error_code::{PAST_BYTES_HEADER, PAST_LOST_HEADER};
 
@@ -100,7 +101,7 @@ impl Api {
         hrana::routes::move_setting_to_header(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
             RouteMatch::Route(route) => {
-                let reply = self.answer_route(route, request, origin);
+                let reply = self.answer_timed(route, request, origin);
                 let is_hrana = route.permission == BY_STATEMENT;
                 (if is_hrana { hrana::routes::in_json(reply) } else { reply }, route.content_type)
             }
@@ -117,6 +118,21 @@ impl Api {
             reply.headers.push(("Content-Type", content_type.into()));
         }
         reply
+    }
+
+    /// Runs a route, and records its latency, which includes sending a streamed body. A forwarded
+    /// request counts only on the node that its client has asked.
+    fn answer_timed(
+        &self,
+        route: &Route,
+        request: &mut Request<'_>,
+        origin: RequestOrigin,
+    ) -> Reply {
+        if origin == RequestOrigin::Node {
+            return self.answer_route(route, request, origin);
+        }
+        let timer = RequestTimer::start(route.request_class());
+        reply::holding(self.answer_route(route, request, origin), timer)
     }
 
     /// Runs a route, and logs it if it is administrative. Authorization comes before reading the

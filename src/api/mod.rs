@@ -88,7 +88,7 @@ pub(crate) use monitoring::activity::record_activity;
 pub(crate) use monitoring::differences::watch_differences;
 pub(crate) use monitoring::health::LEADS;
 pub(crate) use monitoring::metrics::samples;
-pub(crate) use monitoring::own_report::own_report;
+pub(crate) use monitoring::own_report::answer_overview;
 pub(crate) use offline::query_file;
 pub(crate) use queue::UnwrittenBatch;
 pub use queue::{QueueSettings, QueueThread};

@@ -27,6 +27,7 @@ use crate::db::running::WorkKind;
 use crate::http::{Content, Method, Reply};
 use crate::node::RecoveryCommand;
 use crate::stats::Stat;
+use crate::stats::latency::RequestClass;
 
 /// The route checks which of the two each statement needs.
 pub(super) const BY_STATEMENT: Needed<'static> = Needed::OneOf(&[Query, Execute]);
@@ -136,6 +137,16 @@ impl Route {
                 Some(WorkKind::Query)
             }
             _ => Some(WorkKind::Backup),
+        }
+    }
+
+    pub(super) fn request_class(&self) -> RequestClass {
+        match self.path.text() {
+            "/db/execute" | "/db/once/execute" => RequestClass::Execute,
+            "/db/query" => RequestClass::Query,
+            "/db/request" | "/db/once/request" => RequestClass::Request,
+            _ if self.permission == BY_STATEMENT => RequestClass::Hrana,
+            _ => RequestClass::Other,
         }
     }
 

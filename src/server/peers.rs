@@ -173,7 +173,7 @@ impl PeerHandler {
             "flush" => self.api.answer_flush(question),
             "rollback" => self.api.roll_back_forwarded(question),
             "past" => self.api.answer_past(question),
-            "overview" => api::own_report(&self.api),
+            "overview" => api::answer_overview(&self.api, question),
             _ => self.neighbours.dispatch(name, question)?,
         };
         if let (Some(all), "info") = (answer.as_object_mut(), name)

@@ -3,6 +3,7 @@
 //! Keys match rqlite's expvar names where the meaning is the same; `http.all_*` and `log` are ours.
 //! Counting is one relaxed atomic addition. It must stay lock-free, and no logic may depend on it.
 
+pub(crate) mod latency;
 mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,10 @@
 //! `/debug/vars`, `/metrics` and `/licenses`.
 //!
 //! `samples` is the one source of both formats and of the push over OTLP. Counters come from
-//! `stats` and from the listeners. Gauges are read from the node on each request.
+//! `stats` and from the listeners. Gauges are read from the node on each request. The findings are
+//! those of `/doctor`, so they describe the whole cluster as this node sees it.
+//!
+//! The alert rules in `scripts/quorlite-alerts.yml` depend on these names.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,16 +12,17 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::own_report::own_findings;
+use super::overview::examine_for_scrape;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::guards::memory;
 use crate::backup::Board;
-use crate::findings::check::{FindingLevel, ListedFinding};
+use crate::findings::check::{FindingLevel, Judgement, ListedFinding};
 use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::os::fs;
+use crate::stats::latency::{self, LatencySnapshot, RequestClass};
 use crate::stats::{self, Sample};
 use crate::util::packed::PackedText;
 
@@ -33,12 +37,13 @@ const LISTENER: &str = "listener";
 
 /// Reads all counters and gauges.
 pub(crate) fn samples(api: &Api) -> Vec<Sample> {
-    samples_with(api, &own_findings(api))
+    samples_with(api, &examine_for_scrape(api).1)
 }
 
 fn samples_with(api: &Api, findings: &[ListedFinding]) -> Vec<Sample> {
     let problems = findings.iter().filter(|it| it.level == FindingLevel::Problem).count();
-    let problems = ("problems", "Problems that this node sees by itself.", problems as u64);
+    let problems =
+        ("problems", "Problems of the cluster, as /doctor reports them.", problems as u64);
     let gauges = gauges(&api.node.status(), api).into_iter().chain(backups(api)).chain(past(api));
     let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
     let [held, waits] = memory::metrics(&api.requests);
@@ -121,29 +126,78 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
 
 /// Returns counters and gauges in the Prometheus text format.
 pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let (mut text, findings) = (String::new(), own_findings(call.api));
+    let (mut text, (judgement, findings)) = (String::new(), examine_for_scrape(call.api));
     for sample in samples_with(call.api, &findings) {
         push_metric(&mut text, sample);
     }
     push_findings(&mut text, &findings);
+    push_member_problems(&mut text, &judgement);
+    push_latencies(&mut text);
     for (name, help, values) in call.api.backups().into_iter().flat_map(Board::target_gauges) {
-        text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
+        push_header(&mut text, &format!("quorlite_{name}"), help, "gauge");
         for (label, value) in values {
-            let label = label.replace('\\', "\\\\").replace('"', "\\\"");
+            let label = escape_label(&label);
             text += &format!("quorlite_{name}{{target=\"{label}\"}} {value}\n");
         }
     }
     Ok(reply::bytes(text.into_bytes()))
 }
 
-fn push_findings(text: &mut String, findings: &[ListedFinding]) {
-    let (name, mut counts) = ("quorlite_findings", BTreeMap::<String, u64>::new());
-    for ListedFinding { kind, level, .. } in findings {
-        let labels = format!("kind=\"{}\",level=\"{}\"", kind.row().name, level.name());
+fn escape_label(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+fn push_header(text: &mut String, name: &str, help: &str, kind: &str) {
+    *text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+}
+
+/// Writes a gauge that counts how often each set of labels occurs.
+fn push_counts(text: &mut String, name: &str, help: &str, series: impl Iterator<Item = String>) {
+    let mut counts = BTreeMap::<String, u64>::new();
+    for labels in series {
         *counts.entry(labels).or_default() += 1;
     }
-    *text += &format!("# HELP {name} What this node finds by itself.\n# TYPE {name} gauge\n");
+    push_header(text, name, help, "gauge");
     text.extend(counts.iter().map(|(labels, count)| format!("{name}{{{labels}}} {count}\n")));
+}
+
+fn push_findings(text: &mut String, findings: &[ListedFinding]) {
+    let series = findings.iter().map(|ListedFinding { kind, level, .. }| {
+        format!("kind=\"{}\",level=\"{}\"", kind.row().name, level.name())
+    });
+    push_counts(text, "quorlite_findings", "Findings of /doctor, by kind and level.", series);
+}
+
+fn push_member_problems(text: &mut String, judgement: &Judgement) {
+    let series = judgement.members.iter().flat_map(|(id, check)| {
+        let member = escape_label(id);
+        let kinds = check.problems.iter().map(|problem| problem.kind.row().name);
+        kinds.map(move |kind| format!("kind=\"{kind}\",member=\"{member}\""))
+    });
+    push_counts(text, "quorlite_member_problems", "Problems that concern one member.", series);
+}
+
+fn push_latencies(text: &mut String) {
+    let name = "quorlite_request_duration_seconds";
+    push_header(text, name, "Time to answer a client's HTTP request.", "histogram");
+    for class in RequestClass::ALL {
+        let label = format!("class=\"{}\"", class.name());
+        push_histogram(text, name, Some(&label), &class.histogram().snapshot());
+    }
+    let name = "quorlite_log_sync_duration_seconds";
+    push_header(text, name, "Time to write and sync one batch of the Raft log.", "histogram");
+    push_histogram(text, name, None, &latency::LOG_SYNCS.snapshot());
+}
+
+fn push_histogram(text: &mut String, name: &str, label: Option<&str>, values: &LatencySnapshot) {
+    let prefix = label.map(|label| format!("{label},")).unwrap_or_default();
+    for (bound, count) in &values.buckets {
+        *text += &format!("{name}_bucket{{{prefix}le=\"{}\"}} {count}\n", bound.as_secs_f64());
+    }
+    let labels = label.map(|label| format!("{{{label}}}")).unwrap_or_default();
+    let (sum, count) = (values.sum.as_secs_f64(), values.count);
+    *text += &format!("{name}_bucket{{{prefix}le=\"+Inf\"}} {count}\n");
+    *text += &format!("{name}_sum{labels} {sum}\n{name}_count{labels} {count}\n");
 }
 
 fn push_metric(text: &mut String, sample: Sample) {
@@ -158,8 +212,8 @@ fn push_metric(text: &mut String, sample: Sample) {
     let (kind, suffix) = if is_gauge { ("gauge", "") } else { ("counter", "_total") };
     for ((key, value), help) in forms {
         let name = format!("quorlite_{group}{}{suffix}", key.strip_suffix(suffix).unwrap_or(&key));
-        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
-            .expect("a String takes everything");
+        push_header(text, &name, &help, kind);
+        writeln!(text, "{name} {value}").expect("a String takes everything");
     }
 }
 

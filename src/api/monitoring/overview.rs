@@ -3,6 +3,10 @@
 //!
 //! Only the leader knows how its backups and its change events fare. Nothing is cached, and a
 //! member that gives no report is listed as unknown.
+//!
+//! `/metrics` has the same findings. Because scrapes are frequent and have a deadline, a scrape
+//! sends no request to a backup target, asks nothing twice, and asks nothing more of a member that
+//! has failed its probe.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -14,7 +18,7 @@ use super::activity;
 use super::differences::compare::lagging;
 use super::doctor::reports::Overview;
 use super::doctor::{ClusterFacts, judge};
-use super::own_report::own_report;
+use super::own_report::{ReportRequest, own_report};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::members;
@@ -30,7 +34,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Returns the members' reports by id, the last hour, and the judgement.
 pub(in crate::api) fn overview(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    Ok(call.json(&json!(examine(call.api).0)))
+    Ok(call.json(&json!(examine(call.api, ReportRequest::default()).0)))
 }
 
 /// Returns only the judgement. Its status is 200 whatever it says.
@@ -43,18 +47,32 @@ pub(in crate::api) fn findings(api: &Api) -> Vec<ListedFinding> {
     examine_settled(api).1
 }
 
-fn examine_settled(api: &Api) -> (Overview, Vec<ListedFinding>) {
-    settled(|| examine(api), |(_, found)| found.iter().all(|it| is_definite(it.kind)))
+/// Returns the judgement of `/doctor` and its findings, without waiting for the cluster to settle.
+pub(super) fn examine_for_scrape(api: &Api) -> (Judgement, Vec<ListedFinding>) {
+    let (overview, findings) = examine(api, ReportRequest { is_scrape: true });
+    (overview.doctor, findings)
 }
 
-fn examine(api: &Api) -> (Overview, Vec<ListedFinding>) {
+fn examine_settled(api: &Api) -> (Overview, Vec<ListedFinding>) {
+    settled(
+        || examine(api, ReportRequest::default()),
+        |(_, found)| found.iter().all(|it| is_definite(it.kind)),
+    )
+}
+
+fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) {
     let cluster = api.node.cluster();
     let all: Vec<&Member> = cluster.members.values().collect();
     let nodes = members::probe(api, &all, &cluster, ASK_MAX);
-    // For its report, a follower tests its folders. Its settings then have the result.
-    let mut overview = reports(api, &cluster);
     let reachable = members::reachable(&all, &nodes);
-    let settings = settled(|| api.ask_settings(&reachable), |all| lagging(all).is_empty());
+    // For its report, a follower tests its folders. Its settings then have the result.
+    let asked = if request.is_scrape { &reachable } else { &all };
+    let mut overview = reports(api, &cluster, asked, request);
+    let settings = if request.is_scrape {
+        api.ask_settings(&reachable)
+    } else {
+        settled(|| api.ask_settings(&reachable), |all| lagging(all).is_empty())
+    };
     let accepted = api.node.cluster_state().get().all();
     let (judgement, found) = judge(&ClusterFacts::new(&overview, nodes, &settings), &accepted);
     overview.doctor = judgement;
@@ -78,16 +96,16 @@ fn is_definite(kind: FindingKind) -> bool {
     !matches!(kind, FindingKind::Unknown | FindingKind::ArchiveStarting)
 }
 
-fn reports(api: &Api, cluster: &Cluster) -> Overview {
+fn reports(api: &Api, cluster: &Cluster, asked: &[&Member], request: ReportRequest) -> Overview {
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
-        let others = cluster.members.values().filter(|member| member.id != cluster.id);
+        let others = asked.iter().filter(|member| member.id != cluster.id);
         let asked = others.map(|member| {
             let leads = cluster.leader.as_ref() == Some(&member.id);
-            scope.spawn(move || (&member.id, ask(api, member, leads)))
+            scope.spawn(move || (&member.id, ask(api, member, leads, request)))
         });
         let asked: Vec<_> = asked.collect();
         let answers = asked.into_iter().filter_map(|asked| asked.join().ok());
-        [(&cluster.id, own_report(api))].into_iter().chain(answers).collect()
+        [(&cluster.id, own_report(api, request))].into_iter().chain(answers).collect()
     });
     let (mut members, mut hours) = (BTreeMap::new(), Vec::new());
     for (id, mut report) in reports {
@@ -107,16 +125,19 @@ fn reports(api: &Api, cluster: &Cluster) -> Overview {
     }
 }
 
-fn ask(api: &Api, member: &Member, leads: bool) -> Value {
+fn ask(api: &Api, member: &Member, leads: bool, request: ReportRequest) -> Value {
     let address = &member.raft_address;
-    let why = match api.ask_within(address, "overview", &json!({}), ASK_MAX) {
+    let why = match api.ask_within(address, "overview", &json!(request), ASK_MAX) {
         Ok(report) if report["id"] == member.id => return report,
         Ok(report) => return json!({ "unknown": format!("node {} answers there", report["id"]) }),
         Err(why) => why.to_string(),
     };
     let mut report = json!({ "unknown": why });
     // A leader before 0.3.0 tells only this much.
-    if leads && let Ok(old) = api.ask(address, "backups", &json!({})) {
+    if leads
+        && !request.is_scrape
+        && let Ok(old) = api.ask(address, "backups", &json!({}))
+    {
         report["verified_age_ms"] = old["verified_age_ms"].clone();
         report["alarm"] = old["alarm"].clone();
     }

@@ -1,50 +1,50 @@
-//! What this node says of itself, for `/overview` on any member and for its own `/metrics`.
+//! What this node says of itself, for `/overview`, `/doctor` and `/metrics` on any member.
 
 use std::net::Ipv4Addr;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::doctor::judge_alone;
 use super::doctor::reports::{DiskReport, MemberReport, PastReport};
 use super::health;
 use crate::api::Api;
-use crate::api::cluster::messages::ListedMember;
 use crate::api::encode::dates::moment;
 use crate::api::settings::members::is_loopback;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::{Board, ClusterTarget};
-use crate::findings::check::ListedFinding;
 use crate::findings::{Finding, FindingKind};
 use crate::settings::Setting;
 use crate::util::advice::advice;
 use crate::{cdc, os};
 
-/// Builds this node's part of the overview. It first asks the targets and the leader.
-pub(crate) fn own_report(api: &Api) -> Value {
+/// The body of `/node/overview`. Release 0.6.0 ignores it, and always checks its targets.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ReportRequest {
+    /// Scrapes are frequent, so they get the result of each target's last check.
+    pub(super) is_scrape: bool,
+}
+
+/// Answers `/node/overview`.
+pub(crate) fn answer_overview(api: &Api, question: &Value) -> Value {
+    own_report(api, ReportRequest::deserialize(question).unwrap_or_default())
+}
+
+/// Builds this node's part of the overview.
+pub(super) fn own_report(api: &Api, request: ReportRequest) -> Value {
+    if request.is_scrape {
+        return report(api);
+    }
     if let Some(backups) = api.backups() {
         backups.check_newest();
     }
-    let mut report = report(api, health::why_not_ready(api));
+    let mut report = report(api);
     report["activity"] = json!(api.activity.steps());
     report
 }
 
-/// The findings that this node knows without asking a member or a target.
-pub(super) fn own_findings(api: &Api) -> Vec<ListedFinding> {
-    let cluster = api.node.cluster();
-    let node = ListedMember {
-        voter: cluster.members.get(&cluster.id).is_some_and(|own| own.is_voter),
-        id: cluster.id,
-        reachable: true,
-        pages_healed: Some(api.node.pages_healed()),
-        lost_writes: api.node.monitor().lost_writes(),
-        ..ListedMember::default()
-    };
-    let report = report(api, api.node.fault().or_else(|| api.node.damage()));
-    judge_alone(node, &report, &api.node.cluster_state().get().all())
-}
-
-fn report(api: &Api, not_ready: Option<String>) -> Value {
+fn report(api: &Api) -> Value {
+    let not_ready = health::why_not_ready(api);
     let (leads, backups) = (api.node.is_leader(), api.backups());
     let (commit, _) = api.node.progress();
     let lacking = api.node.peers().into_iter().filter_map(|peer| {

@@ -308,7 +308,8 @@ impl LogSaver {
     /// Syncs the log and publishes how long that takes.
     fn timed_sync(&mut self) -> Result<(), LogError> {
         let (shared, sync_latency) = (&self.shared, &mut self.sync_latency);
-        let mut began = os::now();
+        let started = os::now();
+        let mut began = started;
         let mut on_step = || {
             let now = os::now();
             sync_latency.note(now.saturating_duration_since(began), now);
@@ -316,6 +317,9 @@ impl LogSaver {
         };
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
+        if synced.is_ok() {
+            stats::latency::LOG_SYNCS.record(began.saturating_duration_since(started));
+        }
         shared.writer.longest_sync.set(sync_latency.longest);
         shared.writer.usual_sync.set(sync_latency.usual);
         synced

@@ -12,8 +12,6 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use self::reports::{MemberReport, Overview, ProbedMember};
 use super::differences::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::api::cluster::messages::ListedMember;
@@ -25,7 +23,6 @@ use crate::findings::{AcceptedFindings, Finding, FindingKind, Tone};
 use crate::util::advice::advice;
 
 /// All that the judgement rests on.
-#[derive(Default)]
 pub(super) struct ClusterFacts<'a> {
     leader: Option<&'a str>,
     superseded: Option<&'a str>,
@@ -114,22 +111,6 @@ pub(super) fn judge(
         members,
     };
     (body, found)
-}
-
-/// The findings that follow from the entries of one member in `/nodes` and `/overview`.
-pub(super) fn judge_alone(
-    node: ListedMember,
-    report: &Value,
-    accepted: &AcceptedFindings,
-) -> Vec<ListedFinding> {
-    let nodes = vec![ProbedMember::new(node, Some(report))];
-    let facts = ClusterFacts { nodes, ..ClusterFacts::default() };
-    let own = &facts.nodes[0];
-    let mut checks = vec![members::judge(&facts, own)];
-    if own.report.leads {
-        checks.extend(duties::judge(&facts, &own.report));
-    }
-    checks.iter_mut().flat_map(|check| check.conclude(accepted)).collect()
 }
 
 fn cluster_checks(facts: &ClusterFacts<'_>) -> Vec<HealthCheck> {

@@ -1,7 +1,7 @@
 //! Changes one value of a healthy cluster of three at a time.
 
 use serde::Deserialize as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::api::monitoring::differences::compare::fewer_backups;
