@@ -87,6 +87,7 @@ fn a_package_is_whole_and_goes_away_whole() {
         "usr/share/bash-completion/completions/quorlite",
         "usr/share/fish/vendor_completions.d/quorlite.fish",
         "usr/share/man/man1/quorlite.1",
+        "usr/share/quorlite/alerts.yml",
         "usr/share/quorlite/installed",
         "usr/share/zsh/site-functions/_quorlite",
     ];
@@ -107,7 +108,7 @@ fn a_package_is_whole_and_goes_away_whole() {
     fs::write(data.join("precious"), "").unwrap();
     let away = ["--destdir", destdir, "--prefix", "/usr"];
     succeed(&script("uninstall"), &away);
-    let kept = [expected[0], expected[7], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
+    let kept = [expected[0], expected[8], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
     assert_eq!(files(root), kept);
     succeed(&script("install"), &given);
     // A purge must not delete foreign files, such as backups, in the data directory.

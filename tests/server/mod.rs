@@ -26,6 +26,8 @@ mod long_answers;
 mod lost_pages;
 mod members;
 mod memory;
+#[cfg(test)]
+mod monitoring;
 pub(crate) mod moving;
 mod observe;
 mod one_program;
