@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::s3::aws_setting;
+use super::s3::AwsProfile;
 use crate::fields::expand::{self, EnvLookup};
 use crate::fields::{ConfigError, forbid};
 use crate::util::target_url::{TargetUrl, is_url, url_in};
@@ -41,9 +41,10 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
         !sub[name].is_null()
     };
     if kind == "s3" {
-        fill("region", aws_setting(["AWS_REGION", "AWS_DEFAULT_REGION"], "region", &set));
-        let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
-        if fill("endpoint", aws_setting(variables, "endpoint_url", &set)) {
+        let profile = AwsProfile::load(&set);
+        fill("region", profile.region());
+        // The URL's own endpoint also serves with a profile that is broken.
+        if fill("endpoint", None) || fill("endpoint", profile.endpoint()?) {
             // A self-hosted service seldom has a DNS name for each bucket.
             fill("force_path_style", Some("true".to_owned()));
         }

@@ -6,6 +6,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration; finding keys outside it |
+//! | `profile` | the region and the endpoint in AWS's variables and configuration file |
 //! | `service` | the operations on objects |
 //! | `upload` | conditional and multipart uploads; copying inside the bucket |
 //! | `client` | signing and sending a request; error responses |
@@ -16,6 +17,7 @@ mod client;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
 mod lifecycle;
+mod profile;
 mod service;
 mod settings;
 #[cfg(test)]
@@ -24,6 +26,5 @@ mod upload;
 mod xml;
 
 pub(super) use client::S3Client;
-pub(crate) use settings::{
-    S3_REGION_DEFAULT, aws_setting, lasting_s3_keys, s3_region_in_environment,
-};
+pub(super) use profile::AwsProfile;
+pub(crate) use settings::{S3_REGION_DEFAULT, lasting_s3_keys, s3_region_in_environment};

@@ -82,17 +82,6 @@ pub(crate) fn s3_region_in_environment() -> Option<String> {
     variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
 }
 
-/// The first of `variables` that is set, or else `name` in the profile of `~/.aws/config`.
-pub(crate) fn aws_setting(variables: [&str; 2], name: &str, set: EnvLookup<'_>) -> Option<String> {
-    variables.into_iter().find_map(set).or_else(|| {
-        let file = set("AWS_CONFIG_FILE").or_else(|| Some(set("HOME")? + "/.aws/config"))?;
-        let text = text::read(Path::new(&file)).ok()?;
-        let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        in_section(&text, &format!("profile {profile}"), name)
-            .or_else(|| in_section(&text, &profile, name))
-    })
-}
-
 /// The id and the secret of this process's credentials, for a cluster to keep.
 pub(crate) fn lasting_s3_keys() -> Result<[String; 2], ConfigError> {
     let none = "there are no keys here: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name \
@@ -182,7 +171,7 @@ fn of_profile(text: &str, profile: &str) -> Option<S3Credentials> {
 }
 
 /// The last value of `wanted` in a section of an INI file.
-fn in_section(text: &str, section: &str, wanted: &str) -> Option<String> {
+pub(super) fn in_section(text: &str, section: &str, wanted: &str) -> Option<String> {
     let (mut is_inside, mut found) = (false, None);
     for line in text.split(['\n', '\r']).map(str::trim) {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
