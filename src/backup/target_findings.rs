@@ -8,8 +8,8 @@ const OF_BOX: [FindingKind; 3] =
     [FindingKind::OutOfReach, FindingKind::SameDisk, FindingKind::FolderNotSynced];
 
 const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backups there. A span \
-    in keep removes them only if this cluster has replaced that one. Give each cluster its own \
-    location, and delete unneeded backups by hand";
+    in keep removes them in time if this cluster was restored from that one, so a recovery needs \
+    no action. Give each running cluster its own location";
 
 const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run REINDEX";
 
@@ -115,9 +115,10 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
             "edit the target's file; if the target is the cluster's: quorlite backups add FILE"
         }
         FindingKind::NotProven => "mend that cause; until then: quorlite verify --from FILE",
+        // The daily check would report files that were deleted by hand as lost.
         FindingKind::FormerCluster => {
-            "delete the other cluster's files there by hand, once nobody needs them; to see what \
-             the target holds: quorlite backups"
+            "to remove them now, if that cluster has stopped and nobody needs its backups, find \
+             its timeline with `quorlite backups`; then: quorlite prune --timeline NAME"
         }
         FindingKind::Shrunk | FindingKind::NotEncrypted | FindingKind::TargetWarning => {
             "see what the target holds: quorlite backups"

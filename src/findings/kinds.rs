@@ -73,7 +73,8 @@ kinds! {
     BackupInDoubt = "backup-in-doubt", "in doubt", Bad, [Doctor Sync BackupAge Heartbeat], Mend;
     LostMoments = "lost-moments", "failing", Bad, [Doctor BackupAge Heartbeat], Mend;
     NotVerified = "not-verified", "not verified", Warn, [Doctor Sync Heartbeat], Mend;
-    NoBackups = "no-backups", "off", Warn, [Doctor Sync BackupAge], Mend;
+    // The cluster cannot see backups that cron takes with the client, so their owner accepts this.
+    NoBackups = "no-backups", "off", Warn, [Doctor Sync BackupAge], Accept;
     BackupsStopped = "backups-stopped", "stopped", Bad, [Doctor Sync BackupAge], Mend;
     TargetNotRun = "target-not-run", "file not in effect", Warn, [Doctor Sync BackupAge], Mend;
     NoBackupYet = "no-backup-yet", "none yet", Warn, [Doctor BackupAge], Mend;
@@ -191,7 +192,10 @@ mod tests {
     fn doctor_is_never_quiet_about_what_fails_another_probe() {
         for KindRow { kind, fails, tone, .. } in ROWS {
             if fails.iter().any(|probe| *probe != Probe::Doctor) {
-                assert!(kind.fails(Probe::Doctor) && !kind.can_be_accepted(), "{kind:?}");
+                // A cluster without a target has no use for the other probes of backups.
+                let is_optional = *kind == FindingKind::NoBackups;
+                assert!(kind.fails(Probe::Doctor), "{kind:?}");
+                assert_eq!(kind.can_be_accepted(), is_optional, "{kind:?}");
             }
             assert_eq!(fails.is_empty(), *tone == Tone::Neutral, "{kind:?}");
         }

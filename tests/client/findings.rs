@@ -83,8 +83,9 @@ fn two_accepted_voters_do_not_hide_a_third_that_dies() {
 
 #[test]
 fn what_prevents_a_restore_cannot_be_accepted() {
-    let node = Server::fresh();
-    let [id, _] = await_finding(&node, "problems", "no-backups");
+    let node = with_backups(Options::default());
+    fs::remove_dir_all(node.scratch().join("nas")).unwrap();
+    let [id, _] = await_finding(&node, "problems", "backup-in-doubt");
     for (option, id, words) in [
         ("--accept", id.as_str(), "cannot be accepted"),
         ("--accept", "few-voters", "no finding has that id"),
@@ -94,9 +95,20 @@ fn what_prevents_a_restore_cannot_be_accepted() {
         assert!(said.status == Some(1) && said.stderr.contains(words), "{said:?}");
     }
     assert_eq!(run(&node, &["doctor"]).status, Some(4));
+}
+
+#[test]
+fn an_owner_who_backs_up_from_cron_can_accept_that_there_is_no_target() {
+    let node = Server::fresh();
+    let [id, _] = await_finding(&node, "problems", "no-backups");
+    assert_eq!(run(&node, &["doctor"]).status, Some(4));
     let metrics = node.get("/metrics").text();
     assert!(metrics.contains("quorlite_findings{kind=\"no-backups\",level=\"problem\"} 1\n"));
     assert!(metrics.contains("\nquorlite_problems 1\n"), "{metrics}");
+    follow(&node, &format!("doctor --accept {id}"));
+    await_silence(&node);
+    assert_eq!(run(&node, &["backups", "sync"]).status, Some(1));
+    assert_eq!(node.get("/readyz?backup_max_age=26h").status(), 503);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::api::monitoring::status::friendly;
 use crate::backup::target_finding;
 use crate::duration::Span;
 use crate::findings::check::HealthCheck;
-use crate::findings::{FindingKind, Tone};
+use crate::findings::{Finding, FindingKind, Tone};
 use crate::os;
 
 /// Each loss takes a sentence. The status lists them all.
@@ -14,6 +14,9 @@ const LOSSES_SHOWN_MAX: usize = 3;
 
 /// A backup may hang if it is so many milliseconds late, or takes so much longer than the last.
 const LATE_MAX: i64 = 300_000;
+
+const NO_TARGET: &str =
+    "none are taken by the cluster. If a cron job takes them with the client, accept this finding";
 
 const ADD_TARGET: &str =
     "choose a URL such as s3://BUCKET/app or file:///mnt/nas/app; then: quorlite backups add URL";
@@ -44,7 +47,8 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<Heal
             let fix = "give it their -auto-backup, or, on their box: quorlite settings import";
             check.add(FindingKind::BackupsStopped, why, fix);
         } else {
-            check.add(FindingKind::NoBackups, "none are taken", ADD_TARGET);
+            // Monitors know the id that this finding had before it could be accepted.
+            check.push(Finding::new(FindingKind::NoBackups, NO_TARGET, ADD_TARGET).same_while(""));
         }
         all.push(check);
     }
