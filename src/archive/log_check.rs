@@ -2,13 +2,15 @@
 //!
 //! A file whose line in the listing fits its receipt is intact. Every other file is read, so a
 //! listing alone never declares a log file lost. A folder has no checksums, so all is read there.
+//!
+//! A file in cold storage is no loss, but it makes a backup due if the newest one needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::receipts::{LogReceipt, LogReceipts};
 use super::status::SharedArchiveStatus;
-use crate::backends::{BackendError, BackendKind, ListedFile};
+use crate::backends::{BackendError, BackendKind, ListedFile, optional};
 use crate::os::fs;
 use crate::restore::file_mark::{FileMark, MarkingReader};
 use crate::restore::index::{ArchiveIndex, BaseBackup, LogRun};
@@ -27,6 +29,9 @@ pub(crate) struct LogCheck {
     receipts: LogReceipts,
     listed: BTreeMap<String, ListedFile>,
     listed_prefixes: BTreeSet<String>,
+    status: SharedArchiveStatus,
+    /// The checked files that the listing shows in a cold class, each with its last entry.
+    cold_files: BTreeSet<(u64, String)>,
 }
 
 /// A log file with the entries whose bodies are lost, or the path of a lost log file.
@@ -37,6 +42,7 @@ impl LogCheck {
     pub(crate) fn new(status: &SharedArchiveStatus, stop: &Stop) -> Option<Self> {
         let settings = status.with(|status| status.settings.clone())?;
         let store = ArchiveStore::new(&settings.address, settings.keys, stop).ok()?;
+        let shared = status.clone();
         status.with(|status| {
             let mut index = status.index.clone()?;
             index.runs.last_mut()?.files.end = status.pieces_end;
@@ -48,6 +54,8 @@ impl LogCheck {
                 receipts: status.receipts.clone(),
                 listed: BTreeMap::new(),
                 listed_prefixes: BTreeSet::new(),
+                status: shared,
+                cold_files: BTreeSet::new(),
             })
         })
     }
@@ -116,14 +124,35 @@ impl LogCheck {
         base: &BaseBackup,
     ) -> Result<Vec<ArchiveLoss>, ArchiveError> {
         self.receipts.forget_before(base.entry() + 1);
-        self.check_log(base)
+        let losses = self.check_log(base)?;
+        self.record_cold_log()?;
+        Ok(losses)
     }
 
-    /// Whether the log behind the newest backup has a loss. False where only a long listing or a
-    /// download of that log could tell.
+    /// Whether the log behind the newest backup has a loss, or a file in cold storage. False where
+    /// only a download of that log could tell.
     pub(crate) fn has_lost_latest(&mut self) -> Result<bool, ArchiveError> {
         let Some(base) = self.index.bases.last().cloned() else { return Ok(false) };
-        Ok(!self.keeps_pieces() && self.can_list()? && !self.check_log(&base)?.is_empty())
+        Ok(self.can_list()? && (!self.check_log(&base)?.is_empty() || self.record_cold_log()?))
+    }
+
+    /// Tells the archive whether the newest backup needs a checked file that is in cold storage.
+    fn record_cold_log(&self) -> Result<bool, ArchiveError> {
+        let newest = self.index.bases.last().map_or(0, BaseBackup::entry);
+        let mut found = None;
+        for (last, path) in self.cold_files.iter().rev().take_while(|(last, _)| *last > newest) {
+            if optional(self.store.backend().stat(path))?.is_some_and(|file| file.is_cold) {
+                found = Some((self.index.timeline.clone(), *last));
+                break;
+            }
+        }
+        self.status.with(|status| status.cold_log.clone_from(&found));
+        Ok(found.is_some())
+    }
+
+    fn note_if_cold(&mut self, line: Option<&ListedFile>, last: u64) {
+        let cold = line.filter(|line| line.may_be_cold);
+        self.cold_files.extend(cold.map(|line| (last, line.name.clone())));
     }
 
     /// Like [`Self::losses_after`], in an earlier timeline whose log ends with entry `archived`.
@@ -143,6 +172,8 @@ impl LogCheck {
             receipts: LogReceipts::load(folder.join(&index.timeline)),
             listed: self.listed.clone(),
             listed_prefixes: BTreeSet::new(),
+            status: SharedArchiveStatus::default(),
+            cold_files: BTreeSet::new(),
         };
         earlier.receipts.follow_timeline(&index.timeline);
         let losses = earlier.losses_after(base);
@@ -213,6 +244,7 @@ impl LogCheck {
             let mark = line.as_ref().map(FileMark::listed).unwrap_or_default();
             LogReceipt::new(&name, &summary, mark, known.map_or(&[], |it| &it.bodies))
         };
+        self.note_if_cold(line.as_ref(), receipt.last);
         let mut lost_bodies = Vec::new();
         for (entry, mark) in &mut receipt.bodies {
             // A load and a gap have no body at the target.
@@ -234,6 +266,7 @@ impl LogCheck {
             self.list(path.rsplit('/').next().unwrap_or_default(), "")?;
         }
         let line = self.line_of(&path);
+        self.note_if_cold(line.as_ref(), entry);
         if let Some(mark) = known.as_ref().and_then(|known| self.confirm(known, line.as_ref())) {
             *known = Some(mark);
             return Ok(true);

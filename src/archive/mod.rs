@@ -42,3 +42,4 @@ pub(crate) use log_check::LogCheck;
 pub(crate) use report::{ArchiveQuestion, ArchiveReport, DrainState};
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;
+pub(crate) use timeline_lookup::Acceptance;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::receipts::LogReceipts;
 use super::report::{ArchivePlace, ArchiveQuestion, ArchiveReport};
+use super::timeline_lookup::Acceptance;
 use crate::backends::BackendConfig;
 use crate::encrypt::EncryptionKeys;
 use crate::restore::catalogue::rfc3339;
@@ -46,6 +47,14 @@ pub(crate) struct ArchiveStatus {
     pub(crate) needs_index_check: bool,
     /// A sync has missed a log file, and no check has run since.
     pub(crate) has_missed_file: bool,
+    /// The name of a backup that was the newest when it was found in cold storage.
+    pub(crate) cold_backup: Option<String>,
+    /// The timeline and the last entry of the newest log file that was found in cold storage.
+    pub(super) cold_log: Option<(String, u64)>,
+    /// Set while the user declares that the target is new, emptied or swapped.
+    pub(crate) acceptance: Option<Acceptance>,
+    /// The target's label, for advice.
+    pub(crate) label: String,
     /// Somebody waits for the newest entries to be sent.
     pub(crate) is_awaited: bool,
     /// The node has got the signal to stop.
@@ -162,14 +171,27 @@ impl ArchiveStatus {
     /// Whether no backup lies behind the last break, so that the newest entries cannot be restored.
     pub(crate) fn needs_backup(&self) -> bool {
         let Some(index) = &self.index else { return false };
-        let mut backups = self.backups.iter().flatten();
-        !backups.any(|(timeline, base)| *timeline == index.timeline && self.is_enough(index, base))
+        // A restore starts from the newest backup, so those before a cold one do not count.
+        let newest_first = self.backups.iter().flatten().rev();
+        !newest_first
+            .take_while(|(_, base)| !self.is_cold(index, base))
+            .any(|(timeline, base)| *timeline == index.timeline && self.is_enough(index, base))
     }
 
     /// Whether a backup is intact, and no break or loss calls for a later one.
     fn is_enough(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
         let is_behind = |it: &ArchiveLoss| base.entry() >= it.found_entry && base.name != it.file;
-        base.entry() >= needed(index) && self.losses().iter().all(is_behind)
+        base.entry() >= needed(index)
+            && self.losses().iter().all(is_behind)
+            && !self.is_cold(index, base)
+    }
+
+    /// Whether a restore from this backup would need a file in cold storage.
+    fn is_cold(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
+        let log = self.cold_log.as_ref();
+        self.cold_backup.as_ref() == Some(&base.name)
+            || log
+                .is_some_and(|(timeline, last)| *timeline == index.timeline && base.entry() < *last)
     }
 
     /// The last daily check, also if it is not stored yet.
@@ -319,7 +341,9 @@ impl ArchiveStatus {
         if let Some(why) = self.error.as_deref().or(hangs) {
             return Some(format!("the log has waited for {} s: {why}", self.lag().as_secs()));
         }
-        let has_gap = self.index.as_ref()?.breaks.last().is_some_and(|last| !last.is_load);
+        let index = self.index.as_ref()?;
+        let has_gap = index.breaks.last().is_some_and(|last| !last.is_load)
+            || index.bases.last().is_some_and(|base| self.is_cold(index, base));
         let text = "the newest writes cannot be restored until the next backup is stored";
         ((has_gap || self.has_backup_failed) && self.needs_backup()).then(|| text.to_owned())
     }

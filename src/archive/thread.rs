@@ -308,9 +308,9 @@ impl Archiver {
         {
             return Err(ArchiveWriteError::Garbled(timeline.clone()));
         }
-        let disk = FolderDisk::of(&self.settings.address, &self.folder).and_then(|it| it.id);
-        self.lookup.use_disk(disk.as_deref());
-        let remembered = self.lookup.remembered();
+        let disk = FolderDisk::of(&self.settings.address, &self.folder);
+        self.lookup.prepare(disk.as_ref(), &self.status);
+        let (disk, remembered) = (disk.and_then(|disk| disk.id), self.lookup.remembered());
         let opened = ArchiveWriter::open(&self.store, &self.node, &mut self.lookup, &self.stop);
         self.garbled = match &opened {
             Err(ArchiveWriteError::Garbled(timeline)) => Some(timeline.clone()),
@@ -320,6 +320,7 @@ impl Archiver {
         writer.receipts = self.receipts.clone();
         let former = self.receipts.follow_timeline(&writer.index.timeline);
         let former = former.filter(|it| disk.is_none() || remembered.as_ref() == Some(it));
+        let former = former.filter(|former| !self.lookup.is_elsewhere(&self.store, former));
         self.status.with(|it| it.note_opening(former, disk));
         // The leader before may have ended in the middle of that.
         writer.remove_pieces(None);

@@ -11,6 +11,8 @@
 //! | a folder | the folder `NAME.log` exists, without an index |
 //! | a bucket, or a command with `list` | its listing shows no index |
 //! | a command without `list` | `NAME.log.timelines` holds one empty line |
+//!
+//! Otherwise the user ends the wait with an [`Acceptance`].
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,11 +22,13 @@ use sha2::{Digest as _, Sha256};
 
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::backends::{BackendKind, FolderDisk};
 use crate::os;
 use crate::restore::Archive;
 use crate::restore::index::ArchiveIndex;
 use crate::restore::log_file::FileDefect;
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES};
+use crate::util::advice::advice;
 use crate::util::hex;
 use crate::util::stop::Stop;
 
@@ -34,6 +38,15 @@ const AWAY_MAX: Duration = Duration::from_hours(1);
 
 const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
 
+/// The user's declaration that the target is not away, although the cluster's index is missing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Acceptance {
+    /// `backups add` of a directory. It does not give up a timeline that the directory lists.
+    Implied,
+    /// `backups accept`.
+    Stated,
+}
+
 pub(super) struct TimelineLookup {
     /// Identifies the target without showing its settings.
     pub(super) key: String,
@@ -42,8 +55,15 @@ pub(super) struct TimelineLookup {
     on_disk: Option<(String, TargetFacts)>,
     /// The data directory.
     folder: PathBuf,
-    /// Commands see names without the archive's folder.
-    is_flat: bool,
+    /// The target's label, for advice.
+    label: String,
+    acceptance: Option<Acceptance>,
+    /// The directory is on the disk of the data, although the cluster has had another disk there.
+    lacks_disk: bool,
+    /// The last lookup has found a timeline of this cluster in the target's list.
+    has_own_list: bool,
+    /// The timeline that the user has just declared to be elsewhere.
+    given_up: Option<String>,
     missed_since: Option<Instant>,
 }
 
@@ -53,13 +73,16 @@ impl TimelineLookup {
         let mut sub = settings.address.sub.clone();
         let address = json!([target, sub.take("command"), sub.take("endpoint")]);
         let key = hex::encode(&Sha256::digest(address.to_string()));
-        let is_flat = settings.address.kind == "exec";
         Self {
             memory: TargetFacts::new(folder, key.clone()),
             on_disk: None,
             folder: folder.to_owned(),
             key,
-            is_flat,
+            label: String::new(),
+            acceptance: None,
+            lacks_disk: false,
+            has_own_list: false,
+            given_up: None,
             missed_since: None,
         }
     }
@@ -71,6 +94,25 @@ impl TimelineLookup {
                 (id.to_owned(), TargetFacts::new(&self.folder, format!("{} {id}", self.key)))
             });
         }
+    }
+
+    /// Prepares an attempt of the leader to open the archive.
+    pub(super) fn prepare(&mut self, disk: Option<&FolderDisk>, status: &SharedArchiveStatus) {
+        self.use_disk(disk.and_then(|disk| disk.id.as_deref()));
+        (self.label, self.acceptance) = status.with(|log| (log.label.clone(), log.acceptance));
+        self.lacks_disk = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
+            && self.memory.get(TargetFact::OwnDisk).is_some();
+    }
+
+    /// Whether the timeline that this node wrote before is in another directory, and so is not
+    /// lost. Directories without an identity are told apart by their lists of timelines, once the
+    /// user has accepted a swap.
+    pub(super) fn is_elsewhere(&mut self, store: &ArchiveStore, former: &str) -> bool {
+        let lacks_former = |listed: Vec<String>| listed.iter().all(|name| name != former);
+        self.given_up.take().is_some_and(|given_up| given_up == former)
+            || self.memory.get(TargetFact::Swapped).is_some()
+                && self.has_own_list
+                && store.timelines().is_ok_and(lacks_former)
     }
 
     /// The timeline that the cluster had on this disk. A folder without identity may be any disk.
@@ -100,6 +142,7 @@ impl TimelineLookup {
         let has_list = || store.open(&store.path(TIMELINES)).map(|file| file.is_some());
         let had_list = has_list()?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
+        self.has_own_list = listed.is_some();
         let remembered = self.remembered().filter(is_own);
         let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
         let why = match store.index(&timeline)? {
@@ -107,6 +150,16 @@ impl TimelineLookup {
             Err(newer @ ArchiveDamage::File(_, FileDefect::Newer)) => return Err(newer.fatal()),
             Err(why) => why,
         };
+        let is_accepted = self.acceptance == Some(Acceptance::Stated)
+            || self.acceptance == Some(Acceptance::Implied) && listed.is_none();
+        if is_accepted && !self.lacks_disk {
+            log::info!("{why}, and the target was accepted: the archive begins a new timeline");
+            if listed.is_none() && store.backend().kind() != BackendKind::Bucket {
+                self.memory.note(TargetFact::Swapped, "yes");
+            }
+            self.given_up = Some(timeline);
+            return Ok(None);
+        }
         // The list is read again, because the target may have gone since it was first read.
         let is_dropped =
             had_list && listed.is_none() && has_list()? && !store.timelines()?.contains(&timeline);
@@ -117,15 +170,15 @@ impl TimelineLookup {
             log::error!("{why}: the archive begins a new timeline");
             return Ok(None);
         }
-        let list = store.path(TIMELINES).replace('/', if self.is_flat { "." } else { "/" });
-        let way = if listed.is_some() {
-            format!("remove the line {timeline} from {list}")
+        let remedy = if self.lacks_disk {
+            "The cluster has had a separate disk at this directory: mount it".to_owned()
         } else {
-            format!("create {list} with one empty line")
+            let command = advice!("quorlite backups accept {}", self.label);
+            format!("If the target is new, emptied or swapped, start now with `{command}`")
         };
         Err(ArchiveError::Target(format!(
-            "{why}, so the target may be away. If the file is lost for good, a new timeline begins \
-             after an hour, or at once if you {way}"
+            "{why}, so the target may be away, and a new timeline begins only after an hour. \
+             {remedy}"
         )))
     }
 }

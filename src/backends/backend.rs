@@ -161,6 +161,8 @@ pub(crate) struct FileMetadata {
     pub(crate) version: Option<String>,
     /// The checksum that a download must have.
     pub(super) crc32c: Option<u32>,
+    /// The file is in cold storage, such as Glacier, and the service refuses to read it.
+    pub(crate) is_cold: bool,
 }
 
 impl FileMetadata {
@@ -191,6 +193,8 @@ pub(crate) struct ListedFile {
     pub(crate) bytes: Option<u64>,
     /// The service's own: an ETag without its quotes, or Google's CRC32C in Base64.
     pub(crate) checksum: Option<String>,
+    /// Its storage class suggests cold storage. [`FileMetadata::is_cold`] decides.
+    pub(crate) may_be_cold: bool,
 }
 
 /// One file to store.

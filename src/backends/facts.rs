@@ -29,6 +29,8 @@ pub(crate) enum TargetFact {
     ReadableCatalogue,
     /// The timeline that this cluster has at the target.
     Timeline,
+    /// "yes" once the user has accepted another directory at the target's path.
+    Swapped,
     /// When this node first had the target, in milliseconds since 1970.
     Since,
     /// When this node last checked the backups, in milliseconds since 1970.
@@ -42,6 +44,7 @@ impl TargetFact {
             Self::OwnDisk => "own_disk",
             Self::ReadableCatalogue => "readable_catalogue",
             Self::Timeline => "timeline",
+            Self::Swapped => "swapped",
             Self::Since => "since",
             Self::Checked => "checked",
         }

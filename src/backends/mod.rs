@@ -41,7 +41,7 @@ pub(crate) use backend::{
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
 pub(crate) use folder::disk::FolderDisk;
-pub(crate) use folder::{METADATA, create_log_folder};
+pub(crate) use folder::{METADATA, check_mounted, create_log_folder};
 pub(crate) use link::{Link, LinkState, Waiter};
 pub(crate) use s3::{S3_REGION_DEFAULT, lasting_s3_keys, s3_region_in_environment};
 
@@ -114,6 +114,13 @@ impl BackendConfig {
 
     pub(crate) fn is_bucket(&self) -> bool {
         matches!(self.kind.as_str(), "s3" | "gcs")
+    }
+
+    /// Whether the user has chosen a class for backups that cannot be read at once.
+    pub(crate) fn stores_cold(&self) -> bool {
+        let class = self.sub.peek("storage_class");
+        self.kind == "s3"
+            && class.is_some_and(|class| class.as_str().is_some_and(s3::is_cold_class))
     }
 
     /// Whether the backend has a way to list its files.

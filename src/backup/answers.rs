@@ -28,10 +28,13 @@ pub(crate) struct OnDemandAnswer {
 }
 
 /// The body of `/backups/sync`.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct SyncRequest {
     /// The labels of the targets whose newest backups are downloaded.
     pub(crate) read_back: Vec<String>,
+    /// Those targets are new, emptied or swapped, and are not waited for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) accept: bool,
 }
 
 #[derive(Serialize, Deserialize)]

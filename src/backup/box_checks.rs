@@ -24,7 +24,9 @@ impl BackupRunner {
     /// well.
     pub(super) fn recheck_box(&mut self) {
         self.check_same_disk();
-        if self.status.finding(FindingKind::FolderNotSynced).is_some() {
+        if self.status.finding(FindingKind::FolderNotSynced).is_some()
+            || self.target_folder().is_some_and(|folder| copies::is_in_memory(&folder))
+        {
             self.check_folder_sync();
         }
         if self.status.finding(FindingKind::OutOfReach).is_some() {
@@ -70,8 +72,13 @@ impl BackupRunner {
     }
 
     fn check_folder_sync(&self) {
-        let is_unable = self.target_folder().is_some_and(|folder| !copies::can_sync(&folder));
-        let found = is_unable.then(|| (copies::NOT_SYNCED.to_owned(), OTHER_PLACE.to_owned()));
+        let text = self.target_folder().and_then(|folder| {
+            if copies::is_in_memory(&folder) {
+                return Some(format!("{} is {}", folder.display(), copies::IN_MEMORY));
+            }
+            (!copies::can_sync(&folder)).then(|| copies::NOT_SYNCED.to_owned())
+        });
+        let found = text.map(|text| (text, OTHER_PLACE.to_owned()));
         self.status.set_finding(FindingKind::FolderNotSynced, found);
     }
 

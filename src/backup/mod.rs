@@ -25,6 +25,8 @@
 //! | `reconcile` | keeping the catalogue in step with the files at the target |
 //! | `daily_check` | noticing that a file of the promised span is lost or changed |
 //! | `backup_check` | the same at a target without a log |
+//! | `cold_storage` | replacing a newest backup that cannot be read at once |
+//! | `acceptance` | starting at a new, emptied or swapped target |
 //! | `restorable` | whether a plain restore would give this cluster's state; claims |
 //! | `policy`, `retention` | which backups stay; removing the others |
 //! | `replaced` | the same for the clusters that this one has replaced |
@@ -39,11 +41,13 @@
 //! | `heartbeat` | telling a monitor of each good backup |
 //! | `error` | why a backup fails |
 
+mod acceptance;
 mod answers;
 mod backup_check;
 mod box_checks;
 mod carry;
 mod chain;
+mod cold_storage;
 mod config;
 mod daily_check;
 mod error;

@@ -271,7 +271,7 @@ impl BackupRunner {
         if self.plan.verify && !backup.is_verified {
             return Ok(false);
         }
-        self.is_stored(backup)
+        Ok(self.is_stored(backup)? && !self.status.must_replace_cold())
     }
 
     /// Whether the newest backup was made for other recipients, or for none.
@@ -322,6 +322,7 @@ impl BackupRunner {
             }
             file => file?,
         };
+        self.status.record_cold(backup, file.is_cold);
         if file.bytes.is_some_and(|bytes| bytes != backup.stored_bytes) {
             return Ok(false);
         }

@@ -3,14 +3,14 @@
 //! A target with an archive gets the rest of the log. Any other gets a full backup, if anything has
 //! changed. A sync fails if a plain restore would give another timeline, or would ask.
 //!
-//! A sync also checks the log since the last full backup, and takes a new backup if a file is lost.
-//! It leaves that to the daily check in an append-only bucket, and at a target without a listing.
+//! A sync also checks the log since the last full backup, and takes a new backup if a file is lost or
+//! in cold storage. It leaves that to the daily check at a target without a listing.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::thread::sleep;
 
-use super::answers::{BackupTransfer, OnDemandAnswer, SyncProgress, TargetOutcome};
+use super::answers::{BackupTransfer, OnDemandAnswer, SyncProgress, SyncRequest, TargetOutcome};
 use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
 use super::run::BackupOutcome;
 use super::status::Board;
@@ -57,28 +57,39 @@ impl Board {
 
     /// Waits until each target can restore the applied entries, and reports on each. With
     /// `read_back`, only the cluster's targets with those labels count, and their newest backups are
-    /// downloaded. `None` if `waits` has said no, or the targets were replaced.
+    /// downloaded. With `accept`, the labels may be those of any targets. `None` if `waits` has said
+    /// no, or the targets were replaced.
     pub(crate) fn sync(
         &self,
         node: &Handle,
-        read_back: &[String],
+        request: &SyncRequest,
         waits: &dyn Fn() -> bool,
     ) -> Option<Vec<TargetOutcome>> {
-        let goal = node.progress().1;
+        let (goal, read_back) = (node.progress().1, &request.read_back);
         let (targets, mut meant) = (self.targets(), self.summaries());
         let waits = &|| waits() && Arc::ptr_eq(&targets, &self.targets());
-        if !read_back.is_empty() {
+        if request.accept {
+            meant.retain(|target| read_back.contains(&target.label));
+        } else if !read_back.is_empty() {
             meant.retain(|it| it.cluster_label.as_ref().is_some_and(|it| read_back.contains(it)));
         }
         // All begin at once, so that a target that hangs keeps no write from the others.
         let mut begun = Vec::new();
+        let mut all: Vec<_> = meant.iter().filter_map(on_demand::not_run).collect();
         for target in targets.iter().filter(|it| meant.iter().any(|of| of.label == it.plan.label)) {
+            let accepted = match target.accept(request, node.folder()) {
+                Ok(accepted) => accepted,
+                Err(why) => {
+                    all.push(target.report("failed", None, Some(why.to_string())));
+                    continue;
+                }
+            };
             // Without new entries, only the check of the index shows a target that is away.
             target.archive(|log| (log.needs_index_check, log.is_awaited) = (true, true));
-            begun.push((target, target.plan.log.is_none().then(|| request_backup(target))));
+            let backup = target.plan.log.is_none().then(|| request_backup(target));
+            begun.push((target, backup, accepted));
         }
-        let mut all: Vec<_> = meant.iter().filter_map(on_demand::not_run).collect();
-        for (target, backup) in begun {
+        for (target, backup, _accepted) in begun {
             let synced = match backup {
                 Some(report) => wait(&report, target, waits).and_then(not_skipped),
                 None => sync_and_check(target, goal, !read_back.is_empty(), waits),

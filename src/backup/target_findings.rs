@@ -62,7 +62,7 @@ impl TargetStatus {
         })
     }
 
-    fn texts(&self, state: &TargetState) -> [(FindingKind, Option<String>); 8] {
+    fn texts(&self, state: &TargetState) -> [(FindingKind, Option<String>); 9] {
         let lookup = state.lookup_failure.as_ref().map(ToString::to_string);
         let doubt = lookup.or_else(|| Some(state.check_failure.clone()?.1));
         let is_broken = self.plan.verify && state.newest.as_ref().is_some_and(|it| !it.is_verified);
@@ -75,6 +75,7 @@ impl TargetStatus {
         });
         [
             (FindingKind::BackupInDoubt, doubt),
+            self.describe_cold(state),
             (FindingKind::NotVerified, is_broken.then(|| BROKEN_INDEX.to_owned())),
             (FindingKind::KeptForMinutes, self.plan.stated.minutes_warning()),
             (FindingKind::Shrunk, state.shrunk.clone()),
@@ -113,6 +114,10 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
         }
         FindingKind::KeptForMinutes => {
             "edit the target's file; if the target is the cluster's: quorlite backups add FILE"
+        }
+        FindingKind::ColdStorage => {
+            "choose a storage_class that can be read at once, such as GLACIER_IR: quorlite help \
+             targets"
         }
         FindingKind::NotProven => "mend that cause; until then: quorlite verify --from FILE",
         // The daily check would report files that were deleted by hand as lost.

@@ -89,6 +89,8 @@ pub(super) struct TargetState {
     listed: Vec<BackupRecord>,
     /// The names and times of the backups that their last lookup found missing or changed.
     missed: BTreeSet<(String, i64)>,
+    /// The name and time of the newest backup, as of the lookup that found it in cold storage.
+    pub(super) cold: Option<(String, i64)>,
     /// The names that this cluster's takeovers have replaced.
     pub(super) replaced: Vec<String>,
     /// Number of this cluster's backups from before a takeover.
@@ -127,7 +129,7 @@ fn texts_of(findings: &[Finding], kinds: &[FindingKind]) -> Option<String> {
 }
 
 /// The name alone does not identify a backup, because a newer one may take it.
-fn key(backup: &BackupRecord) -> (String, i64) {
+pub(super) fn key(backup: &BackupRecord) -> (String, i64) {
     (backup.name.clone(), backup.taken_at)
 }
 
@@ -183,6 +185,7 @@ pub struct Gauges {
 impl TargetStatus {
     pub(super) fn new(destination: String, plan: &BackupPlan) -> Self {
         let (archive, plan) = (SharedArchiveStatus::new(plan.log.clone()), Arc::new(plan.clone()));
+        archive.with(|log| log.label.clone_from(&plan.label));
         let destination = destination.into();
         Self { plan, destination, archive, requests: Arc::default(), state: Arc::default() }
     }

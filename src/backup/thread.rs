@@ -229,7 +229,8 @@ impl BackupScheduler {
         }
         // After a failure, the timetable decides when to try again.
         let is_needed = self.status.archive(|log| !log.has_backup_failed && log.needs_backup());
-        let is_lost = (self.status.lost().is_some() || self.runner.has_new_keys())
+        let is_unusable = self.status.lost().is_some() || self.status.must_replace_cold();
+        let is_lost = (is_unusable || self.runner.has_new_keys())
             && self.status.gauges().failures == 0
             && !self.status.archive(|log| log.is_closed());
         let has_turn = self.timetable.is_due(self.now());

@@ -1,10 +1,10 @@
-//! `backups sync`, and the wait of `backups add` for the first backups.
+//! `backups sync`, `backups accept`, and the wait of `backups add` for the first backups.
 //!
 //! The members first write their queues. A member may have lost queued writes if it has given up a
 //! batch, as in a failover, or has crashed with its queue in use since the last sync. That fails
 //! one sync. Writes with `wait` do not count.
 //!
-//! Both commands wait through a change of leader. If `add` ends by its timeout or by a signal, it
+//! The commands wait through a change of leader. If `add` ends by its timeout or by a signal, it
 //! says whether the cluster has the target.
 
 use std::io::Write as _;
@@ -54,7 +54,14 @@ pub(super) struct SyncOptions {
 impl SyncOptions {
     pub(super) fn sync(self, session: &mut Session) -> Result<(), Failure> {
         interrupt::set_progress_message(NOT_SYNCED.to_owned());
-        self.run(&[], NOT_SYNCED, session, &mut |answer| answer)
+        self.run(&SyncRequest::default(), NOT_SYNCED, session, &mut |answer| answer)
+    }
+
+    /// Starts the backups at a new, emptied or swapped target, and reads the newest one back.
+    pub(super) fn accept(self, label: &str, session: &mut Session) -> Result<(), Failure> {
+        interrupt::set_progress_message(NOT_SYNCED.to_owned());
+        let request = SyncRequest { read_back: vec![label.to_owned()], accept: true };
+        self.run(&request, NOT_SYNCED, session, &mut |answer| answer)
     }
 
     /// Waits until a backup at each of the `targets` in `added`, the server's answer, has been read back.
@@ -72,7 +79,8 @@ impl SyncOptions {
         let left = format!("{NOT_READ} {remove}");
         interrupt::set_progress_message(left.clone());
         announce(session)?;
-        self.run(&labels, &left, session, &mut |mut answer| {
+        let request = SyncRequest { read_back: labels, accept: false };
+        self.run(&request, &left, session, &mut |mut answer| {
             let mut all = added.clone();
             all["read_back"] = answer["targets"].take();
             all
@@ -82,12 +90,12 @@ impl SyncOptions {
     /// `left` says what a failure leaves behind.
     fn run(
         self,
-        read_back: &[String],
+        request: &SyncRequest,
         left: &str,
         session: &mut Session,
         to_json: &mut dyn FnMut(Value) -> Value,
     ) -> Result<(), Failure> {
-        let body = json!(SyncRequest { read_back: read_back.to_vec() }).to_string();
+        let (body, read_back) = (json!(request).to_string(), &request.read_back);
         let asked = self.ask_with_progress(&body, session).and_then(|answer| {
             let synced: SyncAnswer = read(&answer)?;
             synced.targets.first().ok_or_else(Failure::not_of_this_api)?;

@@ -52,8 +52,11 @@ pub(super) struct BackupsCommand {
     /// targets of a URL or a file, `remove LABEL` takes one away, and `targets` lists them.
     /// `resume CLUSTER --from URL` adds the targets that a lost cluster had.
     /// `claim` makes a restore take this cluster's timeline, if the targets hold diverged ones.
+    /// `accept LABEL` starts the backups at a new, emptied or swapped target.
     /// `unpin NAME` deletes a pinned backup
-    #[arg(value_parser = ["list", "now", "sync", "add", "resume", "remove", "targets", "claim", "unpin"])]
+    #[arg(value_parser = [
+        "list", "now", "sync", "add", "resume", "remove", "targets", "claim", "accept", "unpin",
+    ])]
     #[arg(hide_possible_values = true)]
     action: Option<String>,
     /// The URL or file for add, the URL or label for remove, or the name for unpin
@@ -99,6 +102,10 @@ impl BackupsCommand {
             (Some("sync"), None) => {
                 SyncOptions { timeout: self.adding.timeout, as_json: self.json }.sync(session)
             }
+            (Some("accept"), Some(label)) => {
+                SyncOptions { timeout: self.adding.timeout, as_json: self.json }
+                    .accept(label, session)
+            }
             _ if self.adding.timeout.is_some() => {
                 Err(Failure::usage("--timeout needs backups add or backups sync"))
             }
@@ -116,7 +123,8 @@ impl BackupsCommand {
             }
             (Some("now" | "list") | None, None) => self.list_or_take(session),
             _ => Err(Failure::usage(
-                "backups takes now, sync, targets, claim, resume CLUSTER, add URL|FILE, remove LABEL or unpin NAME",
+                "backups takes now, sync, targets, claim, resume CLUSTER, add URL|FILE, \
+                 accept LABEL, remove LABEL or unpin NAME",
             )),
         }
     }

@@ -96,6 +96,7 @@ kinds! {
     NotEncrypted = "not-encrypted", "warning", Warn, [Doctor], Accept;
     FormerCluster = "former-cluster", "older copies", Neutral, [], Accept;
     KeptVersions = "kept-versions", "old versions", Neutral, [], Accept;
+    ColdStorage = "cold-storage", "cold storage", Neutral, [], Accept;
     SeparateDisks = "separate-disks", "separate disks", Neutral, [], Accept;
     SameDisk = "same-disk", "same disk", Neutral, [], Accept;
     FolderNotSynced = "folder-not-synced", "not synced", Neutral, [], Accept;

@@ -292,6 +292,7 @@ impl Archive {
             fetched: position..position,
             last: entry,
             damage: None,
+            cold: None,
         })
     }
 
@@ -303,7 +304,11 @@ impl Archive {
         let mut files = 0..self.index.file_count();
         while files.len() > 1 {
             let middle = files.start.midpoint(files.end);
-            let first = self.store.summary(&self.index, middle)?.ok().map(|file| file.first);
+            let first = match self.store.summary(&self.index, middle) {
+                // Lifecycle rules move the oldest files, and later states must not depend on them.
+                Err(_) if self.store.is_cold(&self.index, middle) => Some(0),
+                found => found?.ok().map(|file| file.first),
+            };
             files = if is_early(first) { middle..files.end } else { files.start..middle };
         }
         Ok(files)
@@ -323,7 +328,7 @@ impl Archive {
         let backed_up = self.last_backup_time();
         for position in (0..self.index.file_count()).rev() {
             let entries = match self.store.entries(&self.index, position) {
-                Err(why) if why.is_locked() => break,
+                Err(why) if why.is_locked() || self.store.is_cold(&self.index, position) => break,
                 found => found?.unwrap_or_default(),
             };
             if let Some(time) = entries.iter().rev().find_map(time_of) {
@@ -386,6 +391,8 @@ pub(crate) struct LogCursor<'a> {
     last: u64,
     /// Why a file was skipped. It matters only if no later file has the next entry.
     damage: Option<ArchiveDamage>,
+    /// The same for a file in cold storage, which is no damage.
+    cold: Option<ArchiveError>,
 }
 
 impl LogCursor<'_> {
@@ -405,16 +412,23 @@ impl LogCursor<'_> {
             let found = match store.entries(index, self.position - 1) {
                 // The files before a change of keys must not be needed for the states after it.
                 Err(why) if why.is_locked() && is_behind() => continue,
+                Err(why) if self.cold.is_none() && store.is_cold(index, self.position - 1) => {
+                    self.cold = Some(why);
+                    continue;
+                }
                 found => found?,
             };
             match found {
                 Err(ArchiveDamage::File(..)) if self.has_passed_loss(self.position - 1) => {}
                 Err(why) => self.damage = self.damage.take().or(Some(why)),
                 Ok(entries) if entries[0].id.index > self.last + 1 => {
-                    return Ok(Some(Err(self.why_missing())));
+                    return self
+                        .cold
+                        .clone()
+                        .map_or_else(|| Ok(Some(Err(self.why_missing()))), Err);
                 }
                 Ok(mut entries) => {
-                    self.damage = None;
+                    (self.damage, self.cold) = (None, None);
                     entries.retain(|entry| entry.id.index > self.last);
                     if let Some(last) = entries.last() {
                         self.last = last.id.index;
@@ -422,6 +436,9 @@ impl LogCursor<'_> {
                     }
                 }
             }
+        }
+        if let Some(why) = self.cold.as_ref().filter(|_| !index.is_covered_at(self.last)) {
+            return Err(why.clone());
         }
         let is_cut = self.damage.is_some() && !index.is_covered_at(self.last)
             || index.break_between(self.last, self.last + 1).is_some();

@@ -72,6 +72,14 @@ impl ArchiveStore {
             .map(|all| run.files.clone().map(path).filter(|it| all.contains(it)).collect()))
     }
 
+    /// Whether the log file at this position is known to be in cold storage. It costs requests, so
+    /// it is for a file whose download has failed.
+    pub(super) fn is_cold(&self, index: &ArchiveIndex, position: usize) -> bool {
+        let is_cold =
+            |name: String| self.place.stat(&self.path(&name)).is_ok_and(|file| file.is_cold);
+        self.is_bucket() && index.file(position).is_some_and(is_cold)
+    }
+
     /// The entries whose detached body exists; `None` if the target cannot be listed.
     pub(crate) fn listed_bodies(&self, timeline: &str) -> Result<Option<Vec<u64>>, ArchiveError> {
         let prefix = self.path(&format!("{timeline}."));

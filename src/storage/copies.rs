@@ -18,6 +18,12 @@ use crate::os::fs::{self, File};
 pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \
      copy may be missing there, and a deleted one may reappear";
 
+/// Follows the name of a directory for which [`is_in_memory`] holds.
+pub(crate) const IN_MEMORY: &str = "in memory (tmpfs), so a reboot destroys the backups";
+
+/// The types that `statfs` gives for tmpfs and ramfs. Its field is signed on some platforms.
+const MEMORY_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
 /// The type that `statfs` gives for a file system in user space.
 const FUSE: rustix::fs::FsWord = 0x6573_5546;
 
@@ -94,6 +100,14 @@ pub(crate) fn only_streams(folder: &Path) -> bool {
     drop(file);
     fs::remove_file(path).ok();
     written.is_err_and(|error| error.kind() != io::ErrorKind::StorageFull)
+}
+
+/// Whether the directory is on a file system that has no disk.
+pub(crate) fn is_in_memory(folder: &Path) -> bool {
+    rustix::fs::statfs(folder).is_ok_and(|found| {
+        let kind = i128::from(found.f_type) & i128::from(u32::MAX);
+        MEMORY_TYPES.map(i128::from).contains(&kind)
+    })
 }
 
 /// Like [`durable::remove`], but tolerates a directory that cannot be synced.

@@ -22,6 +22,8 @@ mod s3_links;
 mod services;
 mod shared_targets;
 mod small;
+#[cfg(test)]
+mod swapped;
 mod sync;
 pub(crate) mod test_target;
 #[cfg(test)]

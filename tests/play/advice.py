@@ -14,7 +14,6 @@ BLANK = re.compile(r"[ =][A-Z_]{2,}\b")
 GIVING_UP = ("backups remove", "--accept", "prune")
 TIMELINE = re.compile(r"[0-9a-f]{32}-[0-9a-f]{8}")
 IN_THE_WAY = re.compile(r"(/mnt/\S+) is not known as .*: move it away")
-EMPTY_LIST = re.compile(r"create (\S+)/timelines with one empty line")
 
 
 def commands(message: str) -> list[str]:
@@ -42,8 +41,6 @@ def harmless(command: str) -> str:
     return f"{command} --dry-run" if replaces else command
 
 
-def handiwork(message: str, folder: str) -> list[str]:
-    """Returns the commands for what a message about the target in `folder` advises in words."""
-    logs = dict.fromkeys(EMPTY_LIST.findall(message))
-    lists = [f"cd {folder} && mkdir -p {log} && echo > {log}/timelines" for log in logs]
-    return lists + [f"mv {file} /owner" for file in IN_THE_WAY.findall(message)]
+def handiwork(message: str) -> list[str]:
+    """Returns the commands for what a message advises in words."""
+    return [f"mv {file} /owner" for file in IN_THE_WAY.findall(message)]

@@ -125,9 +125,7 @@ def follow(
     for alarm in alarms:
         problem = re.sub(r"\d+", "", alarm.text)
         named = [member for member in world.members if f"on {world.ids[member]}" in alarm.fix]
-        label = re.search(r"(?:target |\()(\d)\)?: (?!synced)", alarm.text)
-        place = world.setup.places[int(label[1]) - 1 if label else 0]
-        for command in advice.handiwork(alarm.text, f"{place}/db"):
+        for command in advice.handiwork(alarm.text):
             if ("", command) not in followed:
                 followed.add(("", command))
                 due[command] = world.leader()

@@ -104,7 +104,8 @@ pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;
     let malformed = || reply::text(400, r#"the body must be empty, or {"read_back": ["LABEL"]}"#);
-    let labels = read_back_labels(&body.bytes).ok_or_else(malformed)?;
+    let request = sync_request(&body.bytes).ok_or_else(malformed)?;
+    let labels = &request.read_back;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let board = call.api.settings.backups.as_ref().ok_or_else(|| no_target(call))?;
     let FlushedQueues { warnings, losses } =
@@ -119,7 +120,7 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let waits =
         || call.node.is_leader() && call.node.term() == term && !call.request.client.is_gone();
-    let targets = board.sync(call.node, &labels, &waits).ok_or_else(changed)?;
+    let targets = board.sync(call.node, &request, &waits).ok_or_else(changed)?;
     if targets.len() < labels.len() {
         let why = "the cluster has no target with such a label: see quorlite backups targets";
         return Ok(reply::text(409, why));
@@ -139,13 +140,14 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(reply))
 }
 
-fn read_back_labels(body: &[u8]) -> Option<Vec<String>> {
+fn sync_request(body: &[u8]) -> Option<SyncRequest> {
     if matches!(body.trim_ascii(), b"" | b"{}") {
-        return Some(Vec::new());
+        return Some(SyncRequest::default());
     }
     // A struct could also be read from a list.
     let object: Map<_, _> = serde_json::from_slice(body).ok()?;
-    serde_json::from_value(object.into()).ok().map(|it: SyncRequest| it.read_back)
+    let request: SyncRequest = serde_json::from_value(object.into()).ok()?;
+    (!request.accept || !request.read_back.is_empty()).then_some(request)
 }
 
 #[derive(Default)]

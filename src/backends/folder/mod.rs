@@ -23,6 +23,7 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use self::mount::MountCheck;
+pub(crate) use self::mount::check_mounted;
 use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy, FileMetadata,
     FileRole, MayReplace, PutRequest, Seen, StorageBackend, VERSIONS, optional,
@@ -222,7 +223,7 @@ impl FolderBackend {
                     let time = jiff::Timestamp::try_from(file.modified()?).ok();
                     let stored_at = time.map(jiff::Timestamp::as_millisecond);
                     let (name, bytes) = (format!("{subfolder}{name}"), Some(file.len()));
-                    files.push(ListedFile { name, stored_at, bytes, checksum: None });
+                    files.push(ListedFile { name, stored_at, bytes, ..ListedFile::default() });
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 // It is no file, or was removed meanwhile.
@@ -288,7 +289,7 @@ impl StorageBackend for FolderBackend {
         match fs::symlink_metadata(&path) {
             Ok(found) => {
                 let version = Some(rename::version_of(&found));
-                Ok(FileMetadata { bytes: Some(found.len()), version, crc32c: None })
+                Ok(FileMetadata { bytes: Some(found.len()), version, ..FileMetadata::default() })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(BackendError::Missing(self.unreadable(name, &error)))

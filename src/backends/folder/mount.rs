@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use super::disk::FolderDisk;
 use crate::backends::BackendError;
 use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::os;
 use crate::os::fs::{self, DirBuilder};
 use crate::storage::{copies, durable};
 
@@ -32,7 +33,7 @@ impl MountCheck {
 
     /// Creates the folder, unless it exists or its disk is away.
     pub(super) fn create_folder(&self) -> io::Result<()> {
-        if !self.folder.exists() && !self.is_unmounted()? {
+        if !self.folder.exists() && !self.is_unmounted()? && !os::is_unmounted(&self.folder) {
             let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&self.folder);
             made.map_err(|error| durable::at(&self.folder, &error))?;
             let shown = self.folder.display();
@@ -44,6 +45,10 @@ impl MountCheck {
     /// Fails if the folder or its disk is away. Otherwise remembers the disk.
     pub(super) fn check(&mut self) -> Result<(), BackendError> {
         let shown = self.folder.display();
+        // A directory that is in use stays so, whatever is added to fstab later.
+        if !self.folder.exists() || self.facts.get(TargetFact::Mount).is_none() {
+            check_mounted(&self.folder)?;
+        }
         if !self.folder.exists() {
             return Err(BackendError::Temporary(format!(
                 "the folder {shown} is not there: mount its disk, or make it"
@@ -94,6 +99,18 @@ impl MountCheck {
         let was_apart = self.facts.get(TargetFact::OwnDisk).is_some();
         Ok(is_below || was_apart && self.folder.exists() && !self.is_on_own_disk()?)
     }
+}
+
+/// Fails if `/etc/fstab` puts the directory on a disk that is not mounted.
+pub(crate) fn check_mounted(folder: &Path) -> Result<(), BackendError> {
+    if !os::is_unmounted(folder) {
+        return Ok(());
+    }
+    Err(BackendError::Temporary(format!(
+        "{} belongs on a disk of /etc/fstab that is not mounted: mount that disk, or choose \
+         another directory",
+        folder.display()
+    )))
 }
 
 /// The mount point of the file system that holds this folder.

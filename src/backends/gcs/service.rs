@@ -57,7 +57,7 @@ impl ObjectStore for GcsClient {
         let object = self.resource(&self.keys().context("look at", key), key)?;
         let version = whole(&object["generation"]).map(|generation| generation.to_string());
         let crc32c = object["crc32c"].as_str().and_then(decode_checksum);
-        Ok(FileMetadata { bytes: whole(&object["size"]), version, crc32c })
+        Ok(FileMetadata { bytes: whole(&object["size"]), version, crc32c, is_cold: false })
     }
 
     fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
@@ -99,11 +99,16 @@ impl ObjectStore for GcsClient {
         // ignored, and the checksum is that of other bytes.
         let is_packed = |header| answer.header(header) == Some("gzip");
         if is_packed("x-goog-stored-content-encoding") && !is_packed("content-encoding") {
-            return FileMetadata { bytes: answer.length(), version: None, crc32c: None };
+            return FileMetadata { bytes: answer.length(), ..FileMetadata::default() };
         }
         let stored = || answer.header("x-goog-stored-content-length")?.parse().ok();
         let version = answer.header("x-goog-generation").map(str::to_owned);
-        FileMetadata { bytes: answer.length().or_else(stored), version, crc32c: checksum(answer) }
+        FileMetadata {
+            bytes: answer.length().or_else(stored),
+            version,
+            crc32c: checksum(answer),
+            is_cold: false,
+        }
     }
 
     fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError> {
@@ -117,6 +122,8 @@ impl ObjectStore for GcsClient {
                 stored_at: it["timeCreated"].as_str().and_then(listed_time),
                 bytes: whole(&it["size"]),
                 checksum: text(&it["crc32c"]),
+                // All of Google's classes can be read at once, including ARCHIVE.
+                may_be_cold: false,
             })
         });
         Ok(ListingPage { objects: objects.collect(), next: text(&page["nextPageToken"]) })

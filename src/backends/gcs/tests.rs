@@ -41,6 +41,7 @@ fn a_listing_has_all_pages() {
         stored_at: Some(1500),
         bytes: Some(9),
         checksum: Some("4waSgw==".to_owned()),
+        may_be_cold: false,
     };
     assert_eq!(listed, Ok(Some(vec![file])));
     assert!(heads[1].contains("prefix=x%2Fdb.log%2F&") && heads[1].contains("pageToken=a%2Bb"));

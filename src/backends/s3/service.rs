@@ -16,6 +16,25 @@ use crate::backends::bucket::{
 /// rqlite's metadata header for the Raft index of a backup.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
 
+/// Whether objects of this class must be retrieved before they can be read, which takes minutes
+/// to hours. `GLACIER_IR` can be read at once.
+pub(crate) fn is_cold_class(class: &str) -> bool {
+    matches!(class, "GLACIER" | "DEEP_ARCHIVE")
+}
+
+impl S3Client {
+    /// Asks for one byte. The class alone does not tell, because the user may have retrieved the
+    /// object, and other services use Amazon's names for classes that they read at once.
+    fn refuses_as_cold(&self, key: &str) -> Result<bool, BucketError> {
+        let context = self.keys().context("read", key);
+        let call = S3Request::new(&context, Method::Get, Some(key));
+        match self.send(&S3Request { headers: &[("range", "bytes=0-0")], ..call }) {
+            Err(failure) if failure.is_transient() => Err(failure),
+            answer => Ok(answer.is_err_and(|failure| failure.code == "InvalidObjectState")),
+        }
+    }
+}
+
 impl ObjectStore for S3Client {
     fn keys(&self) -> &ObjectKeys {
         &self.settings.keys
@@ -26,12 +45,17 @@ impl ObjectStore for S3Client {
     }
 
     fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError> {
-        Ok(Self::metadata(&self.head(key)?))
+        let answer = self.head(key)?;
+        // The second header marks the archive tiers of the class INTELLIGENT_TIERING.
+        let may_be_cold = answer.header("x-amz-storage-class").is_some_and(is_cold_class)
+            || answer.header("x-amz-archive-status").is_some();
+        let is_cold = may_be_cold && self.refuses_as_cold(key)?;
+        Ok(FileMetadata { is_cold, ..Self::metadata(&answer) })
     }
 
     fn metadata(answer: &BucketResponse) -> FileMetadata {
         let version = answer.header("etag").map(str::to_owned);
-        FileMetadata { bytes: answer.length(), version, crc32c: None }
+        FileMetadata { bytes: answer.length(), version, ..FileMetadata::default() }
     }
 
     fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
@@ -100,6 +124,7 @@ impl ObjectStore for S3Client {
                 stored_at: object.value("LastModified").and_then(listed_time),
                 bytes: object.value("Size").and_then(|size| size.parse().ok()),
                 checksum: object.value("ETag").map(|tag| tag.trim_matches('"').to_owned()),
+                may_be_cold: object.value("StorageClass").is_some_and(is_cold_class),
             })
         });
         Ok(ListingPage { objects: objects.collect(), next: next.map(str::to_owned) })

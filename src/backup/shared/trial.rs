@@ -21,12 +21,14 @@ use super::record::{ClusterTarget, TargetError};
 use super::summary::{TargetSource, TargetSummary};
 use crate::backends::FolderDisk;
 use crate::backends::{
-    BackendError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, create_log_folder,
+    BackendError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, check_mounted,
+    create_log_folder,
 };
 use crate::backup::status::{Board, ReloadError};
 use crate::backup::target::Context;
 use crate::os;
 use crate::os::fs::{self, File};
+use crate::storage::copies;
 use crate::util::stop::Stop;
 
 /// It covers a bucket's retries after a refused connection, and ends before a forwarded request.
@@ -201,6 +203,8 @@ fn try_one(
     }
     let destination = TargetDestination::of(&plan.address);
     if let TargetDestination::Folder { folder, .. } = &destination {
+        // The advice about access would create the directory below the bare mount point.
+        check_mounted(folder)?;
         access::check(folder)?;
     }
     let target =
@@ -213,6 +217,9 @@ fn try_one(
         if device(&folder) == device(data) {
             let shown = folder.display();
             notices.push(format!("has {shown} on the file system of its data: is a disk missing?"));
+        }
+        if copies::is_in_memory(&folder) {
+            notices.push(format!("has {} {}", folder.display(), copies::IN_MEMORY));
         }
         return Ok(notices);
     }

@@ -131,10 +131,11 @@ fn a_new_leader_knows_the_timeline_and_an_operator_can_end_its_wait() {
     unmount(&target, true);
     eventually("the second leads", WAIT_MAX, || {
         first.post("/leader", &json!({"id": "2"}));
-        status(&second)["log"]["alarm"].as_str()?.contains("with one empty line").then_some(())
+        status(&second)["log"]["alarm"].as_str()?.contains("backups accept 1").then_some(())
     });
-    fs::create_dir(target.folder().join("b.gz.log")).unwrap();
-    fs::write(target.folder().join("b.gz.log/timelines"), "\n").unwrap();
+    let accept = ["-H", &first.http().to_string(), "backups", "accept", "1"];
+    let (exit_status, _, errors) = super::client(&target, &accept);
+    assert_eq!(exit_status, 0, "{errors}");
     await_copy(&second, entry);
     assert_eq!(after(&target, await_archived(&second)), Ok(contents(&second)));
 }

@@ -1,5 +1,7 @@
 //! Both programs at buckets with another time, with refusals, with limits and with rules.
 
+#[cfg(test)]
+mod cold_storage;
 mod model;
 
 use std::process::Command;

@@ -32,6 +32,8 @@ pub(super) struct Service {
     /// Requests before this get a 503 with `Retry-After`.
     pub(super) busy_until: Option<Instant>,
     pub(super) objects: BTreeMap<String, Vec<u8>>,
+    /// The storage class of an object, and whether the service refuses to read it.
+    pub(super) classes: BTreeMap<String, (&'static str, bool)>,
     parts: Vec<Vec<u8>>,
     /// The head of each request, and the code of each error.
     seen: Vec<String>,
@@ -123,12 +125,16 @@ impl Service {
             }
             "POST" => self.join(key),
             "PUT" => {
+                self.classes.remove(key);
                 self.objects.insert(key.to_owned(), request.body.clone());
                 done("")
             }
             "DELETE" => {
                 self.objects.remove(key);
                 done("")
+            }
+            "GET" if self.classes.get(key).is_some_and(|(_, is_cold)| *is_cold) => {
+                self.fail(403, "InvalidObjectState")
             }
             _ => self.read(key),
         }
@@ -150,16 +156,25 @@ impl Service {
         let reply = Reply::new(200, &bytes[..])
             .with(&format!("etag: \"{}\"", crc32c::crc32c(bytes)))
             .with(&format!("last-modified: {}", self.date(0)))
+            .with(&format!("x-amz-storage-class: {}", self.class(key)))
             .with("x-amz-version-id: 1");
         let Some(days) = self.expiry_days else { return reply };
         let date = self.date(days * DAY_SECONDS);
         reply.with(&format!("x-amz-expiration: expiry-date=\"{date}\", rule-id=\"old\""))
     }
 
+    fn class(&self, key: &str) -> &str {
+        self.classes.get(key).map_or("STANDARD", |(class, _)| class)
+    }
+
     fn list(&self, prefix: &str) -> Reply {
         let mut text = "<ListBucketResult>".to_owned();
         for (key, bytes) in self.objects.iter().filter(|(key, _)| key.starts_with(prefix)) {
-            text += &format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", bytes.len());
+            text += &format!(
+                "<Contents><Key>{key}</Key><Size>{}</Size><StorageClass>{}</StorageClass></Contents>",
+                bytes.len(),
+                self.class(key)
+            );
         }
         Reply::new(200, text + "</ListBucketResult>")
     }
