@@ -23,7 +23,7 @@ use super::writer::{ArchiveWriter, is_garbled};
 use crate::backends::{BackendPurpose, FolderDisk, StorageBackend};
 use crate::node::Handle;
 use crate::os::fs;
-use crate::os::{self, Sleeper, Worker};
+use crate::os::{self, Gate, Sleeper, Worker};
 use crate::restore::Archive;
 use crate::restore::index::{BaseBackup, Proof};
 use crate::restore::store::{ArchiveError, ArchiveStore};
@@ -87,12 +87,16 @@ pub(crate) fn start(
     node: &Handle,
     peers: Arc<dyn Peers>,
     progress: &ArchiveProgress,
+    probed: Gate,
 ) -> io::Result<Option<ArchiverHandle>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
     let mut archiver = Archiver::new(settings, status, folder, node, peers, progress.clone())?;
     let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
     let (node, status) = (node.clone(), status.clone());
-    let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| archiver.run(sleeper))?;
+    let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| {
+        probed.wait();
+        archiver.run(sleeper);
+    })?;
     Ok(Some(ArchiverHandle { stop, worker, node, peers, status, has_given_up: false }))
 }
 

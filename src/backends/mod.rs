@@ -36,7 +36,8 @@ use std::path::{Path, PathBuf};
 pub(crate) use backend::FileMetadata;
 pub(crate) use backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, BucketLifecycle, CATALOGUE, FileRole,
-    GuardedReader, LOG, ListedFile, MayReplace, PIN_PREFIX, PutRequest, StorageBackend, optional,
+    GuardedReader, LOG, ListedFile, MayReplace, PIN_PREFIX, PutRequest, StorageBackend, VERSIONS,
+    optional,
 };
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};

@@ -2,20 +2,34 @@
 //!
 //! A target may hang, so no request waits for these checks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::run::BackupRunner;
-use super::shared::destination::TargetDestination;
+use super::shared::access;
+use super::shared::destination::{TargetDestination, real_path};
 use crate::backends::FolderDisk;
 use crate::backends::facts::{TargetFact, TargetFacts};
-use crate::findings::FindingKind;
+use crate::findings::{Finding, FindingKind};
+use crate::os::MountTable;
 use crate::storage::copies;
 
 const OTHER_PLACE: &str = "mount another disk there, or replace this target: quorlite help targets";
 
+const UNPIN: &str = "delete the lines with ReadWritePaths=, BindPaths= or ProtectSystem= from the \
+    drop-ins in /etc/systemd/system/quorlite.service.d; then: sudo systemctl daemon-reload && \
+    sudo systemctl restart quorlite";
+
 impl BackupRunner {
-    /// Looks at the file system of a folder.
-    pub(super) fn check_file_system(&self) {
+    /// Tests the target before its first use, and looks at the file system of a folder.
+    pub(super) fn probe_target(&self) {
+        if let Err(why) = self.target.backend.probe() {
+            log::warn!("automatic backups have nowhere to go yet: {why}");
+            self.status.record_failure(&why);
+            self.status.with(|state| state.folder_error = Some(why.to_string()));
+        }
+        access::warn_of_other_owner(&self.plan.address);
+        let real_folder = self.target_folder().map(|folder| real_path(&folder));
+        self.status.with(|state| state.real_folder = real_folder);
         self.check_same_disk();
         self.check_folder_sync();
     }
@@ -89,4 +103,15 @@ impl BackupRunner {
         };
         Some(folder)
     }
+}
+
+/// Reports a sandbox that keeps `folder` on an unmounted disk. It reads only the mount table, so a
+/// request may call it.
+pub(super) fn pinned_disk(folder: &Path) -> Option<Finding> {
+    let text = format!(
+        "its disk has been unmounted, but the service still writes to it, because systemd has a \
+         bind mount at {}",
+        MountTable::read().pin(folder)?.display()
+    );
+    Some(Finding::new(FindingKind::PinnedDisk, &text, UNPIN))
 }

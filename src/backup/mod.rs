@@ -139,6 +139,7 @@ use crate::archive::{self, ArchiveProgress};
 use crate::auth::Users;
 use crate::findings::Probe;
 use crate::node::Handle;
+use crate::os::Gate;
 use answers::BackupsQuestion;
 use carry::writer::SettingsThread;
 use config::BackupPlan;
@@ -185,24 +186,23 @@ impl Configured {
         }
     }
 
-    /// Probes the targets and starts their threads. Fails only if a thread cannot be spawned.
+    /// Starts the threads of the targets. Fails only if a thread cannot be spawned.
+    ///
+    /// A target may hang in any call, so only those threads touch it. The `backup` thread probes it
+    /// first, which creates a missing folder, and the others wait for that.
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) = (ArchiveProgress::new(self.archives()), Thread(Vec::new()));
         for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
         {
             target.attach(Arc::clone(&peers));
-            if let Err(why) = target.backend.probe() {
-                log::warn!("automatic backups have nowhere to go yet: {why}");
-                board.record_failure(&why);
-                board.with(|it| it.folder_error = Some(why.to_string()));
-            }
             let (folder, peers) = (&target.context.folder, Arc::clone(&peers));
-            let archiving = archive::start(&board.archive, folder, &node, peers, &progress)?;
+            let (probing, probed) = Gate::closed();
+            let archiving =
+                archive::start(&board.archive, folder, &node, peers, &progress, probed.clone())?;
             let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
-            runner.check_file_system();
-            let settings = SettingsThread::start(board, &node, Arc::clone(&self.users))?;
-            threads.0.push(TargetThreads::start(runner, archiving, settings)?);
+            let settings = SettingsThread::start(board, &node, Arc::clone(&self.users), probed)?;
+            threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);
         }
         Ok(threads)
     }

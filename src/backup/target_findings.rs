@@ -1,5 +1,6 @@
 //! What is wrong with one target. All probes of the backups ask [`TargetStatus::failure`].
 
+use super::box_checks::pinned_disk;
 use super::target_status::{TargetState, TargetStatus};
 use crate::findings::{Finding, FindingKind, Probe};
 
@@ -92,6 +93,8 @@ impl TargetStatus {
     /// What counts whoever leads.
     pub(super) fn box_findings(&self) -> Vec<Finding> {
         let mut all: Vec<_> = OF_BOX.into_iter().filter_map(|kind| self.finding(kind)).collect();
+        let folder = self.with(|state| state.real_folder.clone());
+        all.extend(folder.and_then(|folder| pinned_disk(&folder)));
         for found in &mut all {
             found.text = format!("target {}: {}", self.plan.label, found.text);
         }

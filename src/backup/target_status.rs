@@ -4,6 +4,7 @@
 //! or confirmed use the monotonic clock. Ages read from the catalogue use the wall clock.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,8 @@ pub(super) struct TargetState {
     pub(super) diverged: usize,
     /// Why this follower could not write to the folder if it led.
     pub(super) folder_error: Option<String>,
+    /// The folder without symbolic links, as the backup thread found it at its start.
+    pub(super) real_folder: Option<PathBuf>,
     pub(super) disk: Option<FolderDisk>,
     /// The next lookup must answer the claims of other clusters.
     pub(super) wants_sign_of_life: bool,

@@ -20,7 +20,7 @@ use crate::archive::ArchiverHandle;
 use crate::backends::BackendKind;
 use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::findings::{FindingKind, Probe};
-use crate::os::{self, Sleeper, Worker};
+use crate::os::{self, GateKey, Sleeper, Worker};
 use crate::restore::catalogue::Catalogue;
 use crate::stats::{self, Stat};
 use crate::util::sort;
@@ -97,12 +97,15 @@ impl TargetThreads {
         runner: BackupRunner,
         archiving: Option<ArchiverHandle>,
         settings: Option<SettingsThread>,
+        probing: GateKey,
     ) -> io::Result<Self> {
         let stop = runner.stop.clone();
         let status = runner.status.clone();
         let report = move |failure| status.with(|it| it.heartbeat_error = failure);
         let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
         let work = move |sleeper: &Sleeper| {
+            runner.probe_target();
+            drop(probing);
             BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper);
         };
         Ok(Self {

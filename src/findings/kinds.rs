@@ -87,6 +87,7 @@ kinds! {
     TargetWarning = "target-warning", "warning", Warn, [Doctor], Mend;
     OutOfReach = "out-of-reach", "target out of reach", Warn, [Doctor], Accept;
     OtherDisk = "other-disk", "other disk", Warn, [Doctor], Accept;
+    PinnedDisk = "pinned-disk", "unmounted disk", Bad, [Doctor], Accept;
     DamagedBackup = "damaged-backup", "damaged", Warn, [Doctor], Accept;
     LifecycleRule = "lifecycle-rule", "removed early", Warn, [Doctor], Accept;
     VerifyOff = "verify-off", "not verified", Warn, [Doctor], Accept;

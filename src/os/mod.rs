@@ -36,7 +36,7 @@ pub(crate) use guest::Guest;
 pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
 pub(crate) use memory::{release_unused_stack, reuse_blocks_up_to, share_memory_of};
-pub(crate) use mounts::is_unmounted;
+pub(crate) use mounts::{MountTable, is_unmounted};
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
@@ -49,4 +49,4 @@ pub(crate) use spin::SpinWait;
 pub use threads::{
     Activity, lock, lower_priority, spawn, spawn_owner, spawn_with_stack, thread_id, yield_priority,
 };
-pub(crate) use worker::{BackgroundQueue, BackgroundTask, Sleeper, Worker};
+pub(crate) use worker::{BackgroundQueue, BackgroundTask, Gate, GateKey, Sleeper, Worker};

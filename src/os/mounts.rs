@@ -1,8 +1,150 @@
-//! Tells whether a folder belongs on a disk that is not mounted.
+//! Answers questions about disks from the kernel's mount table, without touching the disks.
+//!
+//! Under systemd the server has a mount namespace of its own. Mounts and unmounts of the host
+//! propagate into it, but it also has bind mounts of a directory onto itself, one for each path
+//! with its own permissions. Such a *self-bind* is no disk, and it keeps the disk below it mounted
+//! in that namespace after the host has unmounted it.
 
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use super::fs;
+
+/// File systems in which a lookup can block: an automount point waits for its disk, and the others
+/// for a server. FUSE file systems have types such as `fuse.sshfs`.
+const MAY_BLOCK: [&str; 8] = ["autofs", "nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "fuse"];
+
+/// The kernel follows no more symbolic links in one path (`path_resolution(7)`).
+const LINKS_MAX: usize = 40;
+
+/// One line of `mountinfo`, see proc(5).
+struct Mount {
+    id: String,
+    parent: String,
+    device: String,
+    /// The directory of the file system that is visible at `point`.
+    root: PathBuf,
+    point: PathBuf,
+    /// Whether it is the copy of a mount that another namespace still has.
+    has_master: bool,
+    kind: String,
+}
+
+impl Mount {
+    fn parse(line: &str) -> Option<Self> {
+        let (fields, file_system) = line.split_once(" - ")?;
+        let fields: Vec<_> = fields.split(' ').collect();
+        let [id, parent, device, root, point, ref options @ ..] = fields[..] else { return None };
+        Some(Self {
+            id: id.to_owned(),
+            parent: parent.to_owned(),
+            device: device.to_owned(),
+            root: unescape(root),
+            point: unescape(point),
+            has_master: options.iter().any(|option| option.starts_with("master:")),
+            kind: file_system.split([' ', '.']).next()?.to_owned(),
+        })
+    }
+
+    /// Whether this shows the same directory that `outer` has at this path anyway.
+    fn is_self_bind_in(&self, outer: &Self) -> bool {
+        let below = self.point.strip_prefix(&outer.point).ok();
+        self.device == outer.device
+            && self.point != outer.point
+            && below.is_some_and(|below| outer.root.join(below) == self.root)
+    }
+}
+
+/// The mounts of this process.
+pub(crate) struct MountTable(Vec<Mount>);
+
+impl MountTable {
+    /// The table is empty if `/proc` cannot be read.
+    pub(crate) fn read() -> Self {
+        let bytes = fs::read("/proc/self/mountinfo").unwrap_or_default();
+        Self::parse(&String::from_utf8_lossy(&bytes))
+    }
+
+    fn parse(text: &str) -> Self {
+        Self(text.lines().filter_map(Mount::parse).collect())
+    }
+
+    /// The mounts on the way to `folder`, without those that another at the same point covers.
+    fn around<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = &'a Mount> {
+        let is_covered = |mount: &Mount| {
+            let covers = |top: &Mount| top.parent == mount.id && top.id != mount.id;
+            self.0.iter().any(|top| covers(top) && top.point == mount.point)
+        };
+        self.0.iter().filter(move |mount| folder.starts_with(&mount.point) && !is_covered(mount))
+    }
+
+    /// The mount point of systemd's `PrivateTmp` that holds `folder`.
+    pub(crate) fn private_tmp<'a>(&'a self, folder: &'a Path) -> Option<&'a Path> {
+        let mount = self.around(folder).max_by_key(|mount| &mount.point)?;
+        mount.root.to_string_lossy().contains("/systemd-private-").then_some(&mount.point)
+    }
+
+    /// The self-bind that keeps `folder` on a disk that the host has unmounted.
+    ///
+    /// The unmount leaves our copy of the mount without a master. A mount that was never shared
+    /// has none either, so this also requires a self-bind on the disk and a master above it.
+    pub(crate) fn pin(&self, folder: &Path) -> Option<&Path> {
+        let follows_host = |disk: &Mount| {
+            self.0.iter().any(|outer| outer.has_master && disk.point.starts_with(&outer.point))
+        };
+        let orphans = self.0.iter().filter(|disk| folder.starts_with(&disk.point));
+        orphans.filter(|disk| !disk.has_master && follows_host(disk)).find_map(|disk| {
+            let pins = |bind: &&Mount| bind.parent == disk.id && bind.is_self_bind_in(disk);
+            self.0.iter().find(pins).map(|bind| bind.point.as_path())
+        })
+    }
+
+    /// Whether `fstab` has a mount point above `folder` that is deeper than all mounted disks.
+    fn lacks_disk(&self, folder: &Path, fstab: &str) -> bool {
+        let is_self_bind = |mount: &Mount| self.0.iter().any(|outer| mount.is_self_bind_in(outer));
+        fstab.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
+            let mut fields = line.split_whitespace();
+            let point = unescape(fields.nth(1).unwrap_or_default());
+            // These entries can ask for a self-bind.
+            let options = fields.nth(1).unwrap_or_default();
+            let may_bind = options.contains("bind") || options.contains("subvol");
+            let serves = |mount: &Mount| {
+                mount.point.starts_with(&point) && (may_bind || !is_self_bind(mount))
+            };
+            point.parent().is_some()
+                && folder.starts_with(&point)
+                && !self.around(folder).any(serves)
+        })
+    }
+
+    /// If `path` leads into a file system that may block, returns it with the symbolic links
+    /// before that file system resolved. Otherwise, the caller can resolve all of it.
+    pub(crate) fn resolve_up_to_blocking(&self, path: &Path) -> Option<PathBuf> {
+        let (mut done, mut rest, mut links) = (PathBuf::new(), std::path::absolute(path).ok()?, 0);
+        while links <= LINKS_MAX {
+            let mut components = rest.components();
+            match components.next()? {
+                Component::ParentDir => drop(done.pop()),
+                next => done.push(next),
+            }
+            rest = components.as_path().to_owned();
+            let blocks = |mount: &Mount| mount.point == done && MAY_BLOCK.contains(&&*mount.kind);
+            if done.parent().is_some() && self.around(&done).any(blocks) {
+                return Some(done.join(rest).components().collect());
+            }
+            if let Ok(target) = fs::read_link(&done) {
+                done.pop();
+                (rest, links) = (target.join(rest), links + 1);
+            }
+        }
+        None
+    }
+}
+
+/// Both tables write these characters in octal.
+fn unescape(field: &str) -> PathBuf {
+    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+    escapes.iter().fold(field.to_owned(), |text, (code, plain)| text.replace(code, plain)).into()
+}
 
 /// Whether `folder`, which need not exist, is below a mount point of `/etc/fstab` without its disk.
 pub(crate) fn is_unmounted(folder: &Path) -> bool {
@@ -11,32 +153,85 @@ pub(crate) fn is_unmounted(folder: &Path) -> bool {
     let real = folder.ancestors().find_map(|above| {
         Some(fs::canonicalize(above).ok()?.join(folder.strip_prefix(above).ok()?))
     });
-    match (real, fs::read_to_string("/etc/fstab"), fs::read_to_string("/proc/self/mounts")) {
-        (Some(real), Ok(wanted), Ok(mounted)) => is_missing(&real, &wanted, &mounted),
+    let mounts = MountTable::read();
+    match (real, fs::read_to_string("/etc/fstab")) {
+        (Some(real), Ok(fstab)) if !mounts.0.is_empty() => mounts.lacks_disk(&real, &fstab),
         _ => false,
     }
-}
-
-/// A mount point without its disk is an empty folder. Both tables have the format of fstab(5).
-fn is_missing(folder: &Path, wanted: &str, mounted: &str) -> bool {
-    let depth = |table: &str| {
-        let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
-        let points = lines.filter_map(|line| line.split_whitespace().nth(1));
-        let above = points.map(|it| it.replace("\\040", " ")).filter(|it| folder.starts_with(it));
-        above.map(|it| it.trim_end_matches('/').len()).max().unwrap_or(0)
-    };
-    depth(wanted) > depth(mounted)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// A service's table with these mounts below the root, whose id is 1.
+    fn table(lines: &[&str]) -> MountTable {
+        MountTable::parse(&format!("1 0 8:1 / / rw master:1 - ext4 a rw\n{}", lines.join("\n")))
+    }
+
     #[test]
     fn a_mount_point_without_its_disk_is_noticed() {
-        let wanted = "a / ext4\n#b /srv ext4\nc /mnt/my\\040nas/ nfs\nd none swap\n";
-        assert!(is_missing("/mnt/my nas".as_ref(), wanted, "a / ext4"));
-        assert!(!is_missing("/mnt/my nas/db".as_ref(), wanted, "c /mnt/my\\040nas nfs"));
-        assert!(!is_missing("/srv/db".as_ref(), wanted, "a / ext4"));
+        let fstab = "a / ext4\n#b /srv ext4\nc /mnt/my\\040nas/ nfs\nd none swap\n";
+        let nas = table(&["2 1 0:9 / /mnt/my\\040nas rw - nfs c rw"]);
+        assert!(table(&[]).lacks_disk("/mnt/my nas".as_ref(), fstab));
+        assert!(!nas.lacks_disk("/mnt/my nas/db".as_ref(), fstab));
+        assert!(!table(&[]).lacks_disk("/srv/db".as_ref(), fstab));
+    }
+
+    #[test]
+    fn a_self_bind_of_the_bare_mount_point_is_no_disk() {
+        let (folder, fstab) = (Path::new("/mnt/usb/db"), "b /mnt/usb ext4 nofail");
+        let bare = table(&["2 1 8:1 /mnt/usb /mnt/usb rw master:1 - ext4 a rw"]);
+        assert!(bare.lacks_disk(folder, fstab));
+        assert!(!bare.lacks_disk(folder, "/mnt/usb /mnt/usb none bind"));
+        assert!(!bare.lacks_disk(folder, "a /mnt/usb btrfs subvol=mnt/usb"));
+        // The kernel puts a disk that comes later below the self-bind.
+        let disk = "3 1 8:17 / /mnt/usb rw master:2 - ext4 b rw";
+        let hidden = table(&[disk, "2 3 8:1 /mnt/usb /mnt/usb rw master:1 - ext4 a rw"]);
+        assert!(hidden.lacks_disk(folder, fstab));
+        let mounted = table(&[disk, "4 3 8:17 /db /mnt/usb/db rw master:2 - ext4 b rw"]);
+        assert!(!mounted.lacks_disk(folder, fstab));
+    }
+
+    #[test]
+    fn a_disk_is_pinned_only_after_the_host_has_unmounted_it() {
+        let (folder, bind) = (Path::new("/mnt/usb/db"), "3 2 8:17 /db /mnt/usb/db rw - ext4 b rw");
+        let orphan = "2 1 8:17 / /mnt/usb rw shared:7 - ext4 b rw";
+        assert_eq!(table(&[orphan, bind]).pin(folder), Some(folder));
+        assert_eq!(table(&[orphan, bind]).pin("/mnt/nas/db".as_ref()), None);
+        assert_eq!(table(&[orphan]).pin(folder), None);
+        let mounted = "2 1 8:17 / /mnt/usb rw shared:7 master:2 - ext4 b rw";
+        assert_eq!(table(&[mounted, bind]).pin(folder), None);
+        let on_host = MountTable::parse(&format!("1 0 8:1 / / rw - ext4 a rw\n{orphan}\n{bind}"));
+        assert_eq!(on_host.pin(folder), None);
+    }
+
+    #[test]
+    fn only_the_innermost_mount_makes_a_folder_private() {
+        let mounts = table(&[
+            "2 1 8:1 /tmp/systemd-private-1f-quorlite.service-a/tmp /tmp rw - ext4 a rw",
+            "3 2 8:17 / /tmp/usb rw - ext4 b rw",
+        ]);
+        let found =
+            ["/tmp/db", "/tmp/usb/db", "/tmp2"].map(|path| mounts.private_tmp(Path::new(path)));
+        assert_eq!(found, [Some(Path::new("/tmp")), None, None]);
+    }
+
+    #[test]
+    fn links_are_not_followed_inside_a_file_system_that_may_block() {
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().canonicalize().unwrap();
+        fs::create_dir(root.join("usb")).unwrap();
+        for (target, link) in [("usb", "link"), ("/", "usb/inner"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, root.join(link)).unwrap();
+        }
+        let point = root.join("usb");
+        let automount = format!("2 1 0:9 / {} rw - autofs systemd-1 rw", point.display());
+        let resolve = |lines: &[&str], path| table(lines).resolve_up_to_blocking(&root.join(path));
+        assert_eq!(resolve(&[&automount], "usb/../x"), Some(point.join("../x")));
+        assert_eq!(resolve(&[&automount], "link/inner/db"), Some(point.join("inner/db")));
+        assert_eq!(resolve(&[&automount], "loop/db"), None);
+        let disk = format!("3 2 8:17 / {} rw - ext4 b rw", point.display());
+        assert_eq!(resolve(&[&automount, &disk], "link/db"), None);
     }
 }

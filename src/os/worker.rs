@@ -71,6 +71,26 @@ impl<T> Drop for Worker<T> {
     }
 }
 
+/// Lets threads wait until another one has finished a step.
+#[derive(Clone)]
+pub(crate) struct Gate(Receiver<()>);
+
+/// Dropping it opens its [`Gate`].
+pub(crate) struct GateKey {
+    _sender: Sender<()>,
+}
+
+impl Gate {
+    pub(crate) fn closed() -> (GateKey, Self) {
+        let (sender, receiver) = bounded(0);
+        (GateKey { _sender: sender }, Self(receiver))
+    }
+
+    pub(crate) fn wait(&self) {
+        self.0.recv().ok();
+    }
+}
+
 type BoxedTask = Box<dyn FnOnce() + Send>;
 
 /// A thread that does slow work for its owner, one piece after the other. It starts with the first

@@ -17,7 +17,7 @@ use crate::backends::{BackendPurpose, StorageBackend};
 use crate::backup::shared::record::ClusterTarget;
 use crate::backup::target_status::TargetStatus;
 use crate::node::Handle;
-use crate::os::{self, Sleeper, Worker};
+use crate::os::{self, Gate, Sleeper, Worker};
 use crate::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
 use crate::settings::{Setting, SettingValues};
 use crate::util::stop::Stop;
@@ -77,6 +77,7 @@ impl SettingsThread {
         status: &TargetStatus,
         node: &Handle,
         users: Arc<Users>,
+        probed: Gate,
     ) -> io::Result<Option<Self>> {
         let plan = &status.plan;
         // A command without an archive may ignore the name, and would overwrite the backup.
@@ -99,7 +100,10 @@ impl SettingsThread {
             file_users: None,
         };
         status.with(|it| it.request_settings = Some(request));
-        let work = move |sleeper: &Sleeper| writer.run(&requests, sleeper);
+        let work = move |sleeper: &Sleeper| {
+            probed.wait();
+            writer.run(&requests, sleeper);
+        };
         let worker = Worker::spawn("backup-settings", Duration::MAX, work)?;
         Ok(Some(Self { status: status.clone(), stop, _worker: worker }))
     }

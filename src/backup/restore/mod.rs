@@ -31,6 +31,7 @@ use self::config::RestoreGoal;
 use self::first_start::{AbsentFolder, is_first_start};
 use self::settings::SettingsSource;
 use crate::backup::config::{ConfigFileError, read_file};
+use crate::backup::shared::access;
 use crate::db::lineage::{Ancestor, Lineage};
 use crate::os::fs;
 use crate::restore::{
@@ -124,6 +125,9 @@ impl Restore {
             log::info!("auto-restore is skipped: this node has data");
             stats::add(Stat::AutoRestoresSkipped, 1);
             return Ok(None);
+        }
+        for target in &plan.backup_targets {
+            access::warn_of_other_owner(&target.address);
         }
         match backup.map_or(Ok(false), |it| is_first_start(&plan.backup_targets, it, stop)) {
             Ok(true) => {

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
+use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use super::destination::real_path;
-use crate::os::fs;
-use crate::util::advice::shell_word;
-
-const DROP_IN_FOLDER: &str = "/etc/systemd/system/quorlite.service.d";
+use super::destination::{TargetDestination, real_path};
+use crate::backends::{BackendConfig, CATALOGUE, LOG, METADATA, VERSIONS};
+use crate::os::{self, MountTable, fs};
+use crate::util::advice::{Advice, advice};
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FolderAccessError {
+pub(in crate::backup) enum FolderAccessError {
     #[error(
         "systemd gives the service a {0} of its own, and empties it at each stop. Choose another \
          folder, such as /var/backups/quorlite"
@@ -23,63 +23,78 @@ pub(super) enum FolderAccessError {
          folder, such as /var/backups/quorlite"
     )]
     Closed(String),
-    #[error("the server's user may not write there. Once its disk is mounted, run on that box:{0}")]
-    Owner(String),
+    #[error("its disk is listed in /etc/fstab, but is not mounted. Mount that disk, and try again")]
+    Unmounted,
     #[error(
-        "it is read-only for the server. If its disk is mounted for writing, the cause is \
-         systemd's sandbox. Run on that box:{0}"
+        "the server's user may not write there. Once its disk is mounted, run on that box:\n  {0}"
     )]
-    ReadOnly(String),
+    Owner(Advice),
+    #[error(
+        "the backups there belong to another user, probably the server's user on a previous \
+         machine. To give them to this server, run on its machine:\n  {0}\n  {1}"
+    )]
+    OtherOwner(Advice, Advice),
+    #[error(
+        "it is read-only for the server. Mount its disk for writing, or choose a directory \
+         outside /usr, /boot and /etc, which systemd protects. If you have given the service \
+         ProtectSystem=strict, change that to ProtectSystem=full"
+    )]
+    ReadOnly,
 }
 
-pub(super) fn check(folder: &Path) -> Result<(), FolderAccessError> {
+/// Checks that the server can write backups of this `name` to `folder`.
+pub(super) fn check(folder: &Path, name: &str) -> Result<(), FolderAccessError> {
     let real = real_path(folder);
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    if let Some(private) = private_mount(&mounts, &real) {
-        return Err(FolderAccessError::Private(private.to_owned()));
+    if let Some(private) = MountTable::read().private_tmp(&real) {
+        return Err(FolderAccessError::Private(private.display().to_string()));
     }
-    let Some(nearest) = real.ancestors().find(|it| fs::is_present(it)).filter(|it| it.is_dir())
-    else {
-        return Ok(());
-    };
+    if os::is_unmounted(&real) {
+        return Err(FolderAccessError::Unmounted);
+    }
+    let nearest = real.ancestors().find(|above| fs::is_present(above));
+    let Some(nearest) = nearest.filter(|above| above.is_dir()) else { return Ok(()) };
     if nearest != real && access(nearest, Access::EXEC_OK).is_err() {
         return Err(FolderAccessError::Closed(nearest.display().to_string()));
     }
-    let shown = real.display().to_string();
-    let (user, path) = (geteuid().as_raw(), shell_word(&shown));
-    let own = format!("\n  sudo install -d -o {user} {path}");
-    if statvfs(nearest).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        // With the minus, the service starts even if the disk is away (systemd.exec).
-        let line = shell_word(&format!("ReadWritePaths=\"-{}\"", shown.replace('%', "%%")));
-        return Err(FolderAccessError::ReadOnly(format!(
-            "{own}\n  sudo mkdir -p {DROP_IN_FOLDER}\n  \
-             printf '[Service]\\n%s\\n' {line} | sudo tee -a {DROP_IN_FOLDER}/backups.conf\n  \
-             sudo systemctl daemon-reload && sudo systemctl restart quorlite"
-        )));
+    if statvfs(nearest).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
+        return Err(FolderAccessError::ReadOnly);
     }
-    access(nearest, Access::WRITE_OK | Access::EXEC_OK).or(Err(FolderAccessError::Owner(own)))
+    check_readable(&real, name)?;
+    access(nearest, Access::WRITE_OK | Access::EXEC_OK)
+        .map_err(|_| FolderAccessError::Owner(own_folder(&real)))
 }
 
-/// The mount point of `PrivateTmp` that holds this folder. The fourth field of a line of
-/// `mountinfo` is the mounted folder, and the fifth is the mount point.
-fn private_mount<'a>(mounts: &'a str, folder: &Path) -> Option<&'a str> {
-    let fields = |line: &'a str| line.split(' ').nth(3).zip(line.split(' ').nth(4));
-    let around = mounts.lines().filter_map(fields).filter(|(_, point)| folder.starts_with(point));
-    let (root, point) = around.max_by_key(|(_, point)| point.len())?;
-    root.contains("/systemd-private-").then_some(point)
+/// Logs the commands that help if the server may not read the backups at a target.
+pub(in crate::backup) fn warn_of_other_owner(address: &BackendConfig) {
+    if let TargetDestination::Folder { folder, name } = TargetDestination::of(address)
+        && let Err(why) = check_readable(&real_path(&folder), &name)
+    {
+        log::warn!("cannot read {}: {why}", folder.display());
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_innermost_mount_makes_a_folder_private() {
-        let mounts = "20 1 8:1 / / ro - ext4 /dev/sda1 rw\n\
-            21 20 8:1 /tmp/systemd-private-1f-quorlite.service-a/tmp /tmp rw - ext4 /dev/sda1 rw\n\
-            22 21 8:17 / /tmp/usb rw - ext4 /dev/sdb1 rw";
-        let found =
-            ["/tmp/db", "/tmp/usb/db", "/tmp2"].map(|it| private_mount(mounts, Path::new(it)));
-        assert_eq!(found, [Some("/tmp"), None, None]);
+/// Backups are private to the user who wrote them, and that user's id differs between machines.
+///
+/// The advice selects the files by name, because the directory may hold other files too, and
+/// because systemd hides the ids of other users from the service.
+fn check_readable(folder: &Path, name: &str) -> Result<(), FolderAccessError> {
+    let names = [CATALOGUE, LOG, VERSIONS].map(|ending| format!("{name}{ending}"));
+    let is_denied = |file: &str| access(folder.join(file), Access::READ_OK) == Err(Errno::ACCESS);
+    if !fs::is_folder(folder) || !names.iter().map(String::as_str).chain([METADATA]).any(is_denied)
+    {
+        return Ok(());
     }
+    let own_files = advice!(
+        "sudo find {} -mindepth 1 -maxdepth 1 \\( -name {} -o -name {} \\) -exec chown -hR {} {} +",
+        folder.display(),
+        format!("*{name}*"),
+        METADATA,
+        geteuid().as_raw(),
+        "{}"
+    );
+    Err(FolderAccessError::OtherOwner(own_folder(folder), own_files))
+}
+
+fn own_folder(folder: &Path) -> Advice {
+    advice!("sudo install -d -o {} {}", geteuid().as_raw(), folder.display())
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::backends::BackendConfig;
-use crate::os::fs;
+use crate::os::{MountTable, fs};
 use crate::util::{hex, target_url};
 
 /// Enough to tell a cluster's few targets apart.
@@ -47,10 +47,14 @@ impl TargetDestination {
         Self::Bucket { host: host_of(&text("endpoint").to_ascii_lowercase()).to_owned(), url }
     }
 
-    /// Follows the symbolic links of this box.
+    /// Follows the symbolic links of this box. The start calls this, so it does not look inside a
+    /// network share or an automount point that lacks its disk.
     pub(in crate::backup) fn on_this_box(address: &BackendConfig) -> Self {
         match Self::of(address) {
-            Self::Folder { folder, name } => Self::Folder { folder: real_path(&folder), name },
+            Self::Folder { folder, name } => {
+                let outside = MountTable::read().resolve_up_to_blocking(&folder);
+                Self::Folder { folder: outside.unwrap_or_else(|| real_path(&folder)), name }
+            }
             other => other,
         }
     }
@@ -102,7 +106,7 @@ pub(super) fn short_hash(text: &str) -> String {
 }
 
 /// Resolves the part of a path that exists.
-pub(super) fn real_path(path: &Path) -> PathBuf {
+pub(in crate::backup) fn real_path(path: &Path) -> PathBuf {
     let resolve =
         |start: &Path| Some(fs::canonicalize(start).ok()?.join(path.strip_prefix(start).ok()?));
     let real = path.ancestors().find_map(resolve);

@@ -35,6 +35,11 @@ pub(super) fn check_outside(address: &BackendConfig, data: &Path) -> Result<(), 
     let TargetDestination::Folder { folder, .. } = TargetDestination::on_this_box(address) else {
         return Ok(());
     };
+    check_not_below(&folder, data)
+}
+
+/// The links in `folder` must be resolved.
+pub(super) fn check_not_below(folder: &Path, data: &Path) -> Result<(), ConfigError> {
     let rule = "dir in sub lies in the data directory: choose a folder outside it";
     forbid(folder.starts_with(real_path(data)), rule)
 }

@@ -15,7 +15,7 @@
 //! | `trial` | trying a target before it is added |
 //! | `access` | why the server may not write to a folder, and the remedy |
 
-mod access;
+pub(super) mod access;
 pub(super) mod combination;
 pub(super) mod destination;
 pub(super) mod file;

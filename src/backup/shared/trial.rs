@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::access::{self, FolderAccessError};
-use super::destination::{TargetDestination, short_hash};
+use super::destination::{TargetDestination, real_path, short_hash};
 use super::folder;
 use super::record::{ClusterTarget, TargetError};
 use super::summary::{TargetSource, TargetSummary};
@@ -202,10 +202,11 @@ fn try_one(
         }
     }
     let destination = TargetDestination::of(&plan.address);
-    if let TargetDestination::Folder { folder, .. } = &destination {
+    if let TargetDestination::Folder { folder, name } = &destination {
+        folder::check_not_below(&real_path(folder), data).map_err(TargetError::from)?;
         // The advice about access would create the directory below the bare mount point.
         check_mounted(folder)?;
-        access::check(folder)?;
+        access::check(folder, name)?;
     }
     let target =
         plan.open(&Context { folder: data.to_owned(), stop }).map_err(TargetError::from)?;

@@ -87,8 +87,9 @@ impl Cluster {
         target.backend.probe().unwrap();
         let board = TargetStatus::new(target.describe(), &plan);
         let progress = ArchiveProgress::new(1);
+        let (peers, (_, probed)) = (Arc::new(NoPeers), crate::os::Gate::closed());
         let archiver =
-            archive::start(&board.archive, folder.path(), &handle, Arc::new(NoPeers), &progress)
+            archive::start(&board.archive, folder.path(), &handle, peers, &progress, probed)
                 .unwrap();
         let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), board.clone());
         let timed = clock.run(|| BackupScheduler::new(runner));
