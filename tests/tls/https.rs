@@ -149,6 +149,7 @@ fn the_client_does_over_https_what_it_does_in_clear() {
     let clear = quorlite(&server, &["leader"]).run();
     assert_ne!(clear.status, Some(0), "{clear:?}");
     assert!(clear.stderr.contains("this port speaks HTTPS"), "{}", clear.stderr);
+    assert!(clear.stderr.contains("-s https") || clear.stderr.contains("sudo"), "{clear:?}");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use super::client::node_name;
 use super::lost;
 use super::request::SideEffect;
 use super::settings::ConnectionSettings;
+use super::sources;
 use crate::auth::Denial;
 use crate::client::failure::{Failure, Status};
 use crate::client::read_ahead::{AHEAD_BYTES, ReadAhead};
@@ -21,6 +22,9 @@ use crate::util::streams;
 
 /// Maximum bytes shown of an error body.
 const ERROR_BYTES_MAX: u64 = 64 << 10;
+
+/// How a node begins its answer to plain HTTP on a port with TLS.
+const NEEDS_HTTPS: &str = "this port speaks HTTPS";
 
 /// Too Many Requests: the node did not process the request.
 pub(super) const TOO_MANY: u16 = 429;
@@ -177,7 +181,10 @@ impl ServerResponse {
         let mut text = Vec::new();
         // A partial error body is good enough.
         self.body.into_reader().take(ERROR_BYTES_MAX).read_to_end(&mut text).ok();
-        let text = error_message(&text);
+        let mut text = error_message(&text);
+        if code == 400 && text.starts_with(NEEDS_HTTPS) {
+            text = format!("{text}. {}", sources::https_advice(&self.url));
+        }
         // A proxy that lost its upstream does not know the outcome either.
         let is_open =
             matches!(code, 502 | 504) || (code >= 500 && error_code::leaves_outcome_unknown(&text));

@@ -20,6 +20,7 @@ use std::sync::OnceLock;
 
 use clap::Parser as _;
 use clap::error::ContextKind;
+use ureq::http::Uri;
 
 use super::address::{AddressSyntax, NodeAddress, PasswordScope};
 use super::password::{without_user, without_users};
@@ -183,6 +184,22 @@ fn usual_files() -> Vec<PathBuf> {
     // Other users cannot even see whether it exists.
     let of_service = Some(PathBuf::from(SERVICE_FILE)).filter(|path| path.exists());
     of_user.into_iter().chain([PathBuf::from(SYSTEM_FILE)]).chain(of_service).collect()
+}
+
+/// Tells how to reach a node that has refused plain HTTP at `url`.
+pub(super) fn https_advice(url: &Uri) -> String {
+    let is_local = matches!(url.host(), Some("localhost" | "127.0.0.1" | "[::1]"));
+    if is_local && fs::metadata(SERVICE_FILE).is_err_and(|error| is_denied(&error)) {
+        return format!(
+            "The service's connection settings are in {SERVICE_FILE}, which you may not read. \
+             Repeat your command with sudo, as in: sudo quorlite nodes"
+        );
+    }
+    "Add -s https, and -c FILE if the node has a certificate authority of its own".to_owned()
+}
+
+fn is_denied(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied
 }
 
 fn is_absent(error: &io::Error) -> bool {

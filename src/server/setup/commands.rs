@@ -465,11 +465,11 @@ impl SetupJob {
         let directory = self.directory.display();
         let client =
             advice!("QUORLITE_CONFIG={} quorlite nodes", self.directory.join(CLIENT).display());
-        let curl = advice!(
-            "curl --cacert {} -u \"admin:$(cat {})\"",
-            setup.0.join(AUTHORITY).display(),
-            setup.0.join(setup.password_file()).display()
-        );
+        // Whoever needed sudo for this command cannot read these files without it.
+        let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
+        let password = advice!("cat {}", setup.0.join(setup.password_file()).display());
+        let curl = advice!("curl --cacert {}", setup.0.join(AUTHORITY).display());
+        let curl = format!("{sudo}{curl} -u \"admin:$({sudo}{password})\"");
         let state = if lock_holder(&self.directory).is_some() {
             "its node is running".to_owned()
         } else {
@@ -478,7 +478,7 @@ impl SetupJob {
         };
         format!(
             "{directory} is set up; {state}\n  \
-             quorlite:    {client}\n  \
+             quorlite:    {sudo}{client}\n  \
              curl:        {curl} {}/nodes\n  \
              application: give it {AUTHORITY}, and a user of its own: \
              quorlite users add NAME --perms PERMS\n  \
