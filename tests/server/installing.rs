@@ -83,7 +83,10 @@ fn a_package_is_whole_and_goes_away_whole() {
         "etc/quorlite/quorlited.conf",
         "usr/bin/quorlite",
         "usr/bin/quorlited",
+        "usr/lib/systemd/system/mount.d/quorlite.conf",
+        "usr/lib/systemd/system/quorlite-disks.target",
         "usr/lib/systemd/system/quorlite.service",
+        "usr/libexec/quorlite/prepare",
         "usr/share/bash-completion/completions/quorlite",
         "usr/share/fish/vendor_completions.d/quorlite.fish",
         "usr/share/man/man1/quorlite.1",
@@ -94,9 +97,9 @@ fn a_package_is_whole_and_goes_away_whole() {
     assert_eq!(files(root), expected);
     let data = root.join("var/lib/quorlite");
     assert_eq!(fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o700);
-    let unit = fs::read_to_string(root.join(expected[3])).unwrap();
+    let unit = fs::read_to_string(root.join(expected[5])).unwrap();
     assert!(unit.contains("\nExecStart=/usr/bin/quorlited "), "{unit}");
-    assert!(fs::read_to_string(root.join(expected[6])).unwrap().contains(".TH quorlite"));
+    assert!(fs::read_to_string(root.join(expected[9])).unwrap().contains(".TH quorlite"));
     // A reinstall keeps the administrator's settings.
     fs::write(root.join(expected[0]), "QUORLITED_ARGS=\"-fk\"\n").unwrap();
     let said = succeed(&script("install"), &given);
@@ -108,7 +111,7 @@ fn a_package_is_whole_and_goes_away_whole() {
     fs::write(data.join("precious"), "").unwrap();
     let away = ["--destdir", destdir, "--prefix", "/usr"];
     succeed(&script("uninstall"), &away);
-    let kept = [expected[0], expected[8], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
+    let kept = [expected[0], expected[11], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
     assert_eq!(files(root), kept);
     succeed(&script("install"), &given);
     // A purge must not delete foreign files, such as backups, in the data directory.

@@ -41,6 +41,7 @@ mod released;
 mod same_log;
 mod scrub;
 mod secrets;
+mod service_disks;
 mod small_box;
 mod sqlite;
 mod supervised;

@@ -1,0 +1,151 @@
+//! Tests how the installed service deals with disks. `scripts/try-systemd` does so on real systemd.
+
+use std::process::Command;
+
+use super::installing::shell;
+use crate::support::server::free_port;
+use crate::support::skipping::skip;
+
+/// Runs a script in a mount namespace of its own. `start` there waits for a new server, which it
+/// runs through the command in its arguments.
+fn run_with_own_mounts(script: &str) {
+    let unshared = Command::new("unshare").args(["-m", "true"]).output();
+    if !unshared.is_ok_and(|output| output.status.success()) {
+        return skip("a mount namespace needs root");
+    }
+    let (scratch, http, raft) = (tempfile::tempdir().unwrap(), free_port(), free_port());
+    let functions = format!(
+        r#"exec 2>&1; set -x; chmod 755 .
+        export PATH=$programs:$PATH QUORLITE_HOST=127.0.0.1:{http} QUORLITE_CONFIG=
+        fails() {{ if "$@" >said 2>&1; then cat said; exit 1; fi; cat said; }}
+        start() {{
+            "$@" quorlited -http-addr $QUORLITE_HOST -raft-addr 127.0.0.1:{raft} data >log 2>&1 &
+            trap "kill -9 $!; wait" EXIT
+            quorlite ready --wait 2m
+            quorlite execute 'CREATE TABLE t(v)'
+        }}"#
+    );
+    std::fs::write(scratch.path().join("script"), format!("{functions}\n{script}")).unwrap();
+    shell(scratch.path(), "unshare -m sh -e script");
+}
+
+const INSTALL_PREPARE: &str = r#"
+    mkdir etc data
+    sed "s|/etc/quorlite|$PWD/etc|" "$scripts/quorlite.prepare" >prepare
+    sudo() { "$@"; }"#;
+
+#[test]
+fn the_unit_neither_pins_disks_nor_gives_up() {
+    let unit = include_str!("../../scripts/quorlite.service");
+    let has = |start: &str| unit.lines().any(|line| line.starts_with(start));
+    for wanted in ["ProtectSystem=full", "ReadWritePaths=/ ", "StartLimitIntervalSec=0"] {
+        assert!(has(wanted), "{wanted}");
+    }
+    assert!(!has("StateDirectory="), "it refuses a link");
+    // A boot that included the target would wait for every disk.
+    let naming: Vec<_> = unit.lines().filter(|line| line.contains("disks.target")).collect();
+    assert!(matches!(naming[..], [line] if line.contains("=ignore-dependencies ")), "{naming:?}");
+    let (init, openrc) = (
+        include_str!("../../scripts/quorlite.init"),
+        include_str!("../../scripts/quorlite.openrc"),
+    );
+    for service in [unit, init, openrc] {
+        assert!(service.contains("/usr/local/libexec/quorlite/prepare"), "{service}");
+    }
+}
+
+#[test]
+fn the_service_needs_the_disk_that_held_its_data() {
+    let script = r#"
+        sh prepare $PWD/data root
+        # The node of the first start stays below the mount point.
+        touch data/lock
+        mount -t tmpfs none data
+        sh prepare $PWD/data root
+        umount data
+        fails sh prepare $PWD/data root
+        grep "disk at $(pwd -P)/data, which is not mounted" said
+        # A new disk in the same place needs no further step.
+        mount -t tmpfs -o uid=4242,mode=755 none data
+        sh prepare $PWD/data root
+        test "$(stat -c '%u %a' data)" = '0 700'
+        umount data
+        fails sh prepare $PWD/data root
+        eval "$(grep -o 'sudo .*' said)"
+        sh prepare $PWD/data root
+        rm -r data
+        sh prepare $PWD/data root
+        test -d data"#;
+    run_with_own_mounts(&format!("{INSTALL_PREPARE}{script}"));
+}
+
+#[test]
+fn an_upgrade_records_the_disk_behind_a_link() {
+    let script = r#"
+        mkdir 'my disk'
+        ln -s "$PWD/my disk/node" link
+        sh prepare --record $PWD/link
+        test ! -e etc/data-mount
+        fails sh prepare $PWD/link root
+        advice=$(grep -o 'sudo .*' said)
+        mount -t tmpfs none 'my disk'
+        eval "$advice"
+        touch link/lock
+        sh prepare --record $PWD/link
+        umount 'my disk'
+        mkdir 'my disk/node' && touch link/lock
+        sh prepare --record $PWD/link
+        fails sh prepare $PWD/link root
+        grep 'my disk, which is not mounted' said"#;
+    run_with_own_mounts(&format!("{INSTALL_PREPARE}{script}"));
+}
+
+#[test]
+fn doctor_reports_a_sandbox_that_pins_an_unmounted_disk() {
+    run_with_own_mounts(
+        r#"
+        mkdir -p mnt/usb
+        mount --bind mnt mnt && mount --make-shared mnt
+        mount -t tmpfs none mnt/usb && mkdir mnt/usb/db
+        start unshare -m --propagation slave sh -c 'mount --bind $0 $0; exec "$@"' mnt/usb/db
+        quorlite backups add file://$PWD/mnt/usb/db
+        if quorlite doctor | grep 'has been unmounted'; then exit 1; fi
+        umount mnt/usb
+        fails quorlite doctor
+        grep 'has been unmounted' said"#,
+    );
+}
+
+#[test]
+fn the_advice_for_backups_of_another_user_id_works() {
+    run_with_own_mounts(
+        r#"
+        mkdir bin && cp $programs/quorlited bin && PATH=$PWD/bin:$PATH
+        install -d -o 4242 data usb
+        start setpriv --reuid 4242 --regid 4242 --clear-groups
+        quorlite backups add file://$PWD/usb
+        quorlite backups remove file://$PWD/usb
+        cp -a usb old && touch old/photo && chown -R 4243 old
+        fails quorlite backups add file://$PWD/old
+        sed -n 's/^ *sudo //p' said | sh -ex
+        quorlite backups add file://$PWD/old
+        test "$(find old -user 4243 ! -name .quorlite-disk)" = old/photo"#,
+    );
+}
+
+#[test]
+fn no_target_is_added_on_a_listed_disk_that_is_not_mounted() {
+    if !std::path::Path::new("/etc/fstab").exists() {
+        return skip("/etc/fstab must exist");
+    }
+    run_with_own_mounts(
+        r#"
+        mkdir usb
+        echo "none $(pwd -P)/usb tmpfs nofail" >fstab && mount --bind fstab /etc/fstab
+        mount --bind usb usb
+        start
+        fails quorlite backups add file://$PWD/usb/db
+        grep 'is not mounted' said
+        test ! -e usb/db"#,
+    );
+}
