@@ -53,6 +53,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) cold_log: Option<(String, u64)>,
     /// Set while the user declares that the target is new, emptied or swapped.
     pub(crate) acceptance: Option<Acceptance>,
+    /// That declaration has made the archive begin a new timeline.
+    pub(crate) has_started_over: bool,
     /// The target's label, for advice.
     pub(crate) label: String,
     /// Somebody waits for the newest entries to be sent.

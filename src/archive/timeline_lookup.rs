@@ -58,6 +58,7 @@ pub(super) struct TimelineLookup {
     /// The target's label, for advice.
     label: String,
     acceptance: Option<Acceptance>,
+    status: SharedArchiveStatus,
     /// The directory is on the disk of the data, although the cluster has had another disk there.
     lacks_disk: bool,
     /// The last lookup has found a timeline of this cluster in the target's list.
@@ -80,6 +81,7 @@ impl TimelineLookup {
             key,
             label: String::new(),
             acceptance: None,
+            status: SharedArchiveStatus::default(),
             lacks_disk: false,
             has_own_list: false,
             given_up: None,
@@ -99,6 +101,7 @@ impl TimelineLookup {
     /// Prepares an attempt of the leader to open the archive.
     pub(super) fn prepare(&mut self, disk: Option<&FolderDisk>, status: &SharedArchiveStatus) {
         self.use_disk(disk.and_then(|disk| disk.id.as_deref()));
+        self.status = status.clone();
         (self.label, self.acceptance) = status.with(|log| (log.label.clone(), log.acceptance));
         self.lacks_disk = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
             && self.memory.get(TargetFact::OwnDisk).is_some();
@@ -158,6 +161,7 @@ impl TimelineLookup {
                 self.memory.note(TargetFact::Swapped, "yes");
             }
             self.given_up = Some(timeline);
+            self.status.with(|log| log.has_started_over = true);
             return Ok(None);
         }
         // The list is read again, because the target may have gone since it was first read.

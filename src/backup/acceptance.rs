@@ -18,9 +18,18 @@ use crate::util::stop::Stop;
 /// The acceptance ends when this is dropped.
 pub(super) struct AcceptedTarget<'t>(&'t TargetStatus);
 
+impl AcceptedTarget<'_> {
+    /// Configuration tools repeat `add` routinely, which must not hide that backups were deleted.
+    pub(super) fn warning(&self) -> Option<String> {
+        let warning = "the cluster's earlier archive is not at this target, so a new one has begun. \
+                       Unless you have swapped or emptied it on purpose, the earlier backups are lost";
+        self.0.archive(|log| log.has_started_over).then(|| warning.to_owned())
+    }
+}
+
 impl Drop for AcceptedTarget<'_> {
     fn drop(&mut self) {
-        self.0.archive(|log| log.acceptance = None);
+        self.0.archive(|log| (log.acceptance, log.has_started_over) = (None, false));
     }
 }
 

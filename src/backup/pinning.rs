@@ -112,7 +112,7 @@ pub(crate) fn remove_pin(
     let backend = location.address.open(BackendPurpose::Archive, &Stop::default());
     let backend = backend.map_err(|why| why.to_string())?;
     let failed = |why: BackendError| why.to_string();
-    if !name.exists_at(&*backend).map_err(failed)? {
+    if !name.find_at(&*backend).map_err(failed)? {
         return Ok(false);
     }
     if is_append_only {
@@ -123,7 +123,7 @@ pub(crate) fn remove_pin(
     if !backend.can_remove() {
         return Err("the pin cannot be deleted: give sub a \"remove\" command".to_owned());
     }
-    name.remove_from(&*backend).map_err(failed)
+    name.remove_from(&*backend).map(|()| true).map_err(failed)
 }
 
 impl BackupRunner {

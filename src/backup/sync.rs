@@ -10,6 +10,7 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::thread::sleep;
 
+use super::acceptance::AcceptedTarget;
 use super::answers::{BackupTransfer, OnDemandAnswer, SyncProgress, SyncRequest, TargetOutcome};
 use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
 use super::run::BackupOutcome;
@@ -89,7 +90,7 @@ impl Board {
             let backup = target.plan.log.is_none().then(|| request_backup(target));
             begun.push((target, backup, accepted));
         }
-        for (target, backup, _accepted) in begun {
+        for (target, backup, accepted) in begun {
             let synced = match backup {
                 Some(report) => wait(&report, target, waits).and_then(not_skipped),
                 None => sync_and_check(target, goal, !read_back.is_empty(), waits),
@@ -111,7 +112,11 @@ impl Board {
             };
             all.push(match (done, failure) {
                 (Err(OnDemandError::Ended), _) => return None,
-                (Ok((result, copy)), None) => target.report(result, copy, None),
+                (Ok((result, copy)), None) => {
+                    let report = target.report(result, copy, None);
+                    let warning = accepted.as_ref().and_then(AcceptedTarget::warning);
+                    TargetOutcome { warning: warning.or(report.warning), ..report }
+                }
                 (Err(why), _) => target.report("failed", None, Some(why.to_string())),
                 (Ok(_), Some(why)) => target.report("failed", None, Some(why)),
             });

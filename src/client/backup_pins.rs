@@ -60,7 +60,7 @@ fn ask_leader(
     let call = ClientCall { method, ..call.with_timeout(TimeoutPolicy::Transfer(WORK_MAX)) };
     let response = session.client.send(call)?;
     if response.lacks_route() {
-        return Err(Failure::refused("the server is too old for pinned backups: upgrade it"));
+        return Err(Failure::refused("this node or the leader is too old for pins: upgrade it"));
     }
     report_in(response)
 }

@@ -39,6 +39,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 const NOT_SYNCED: &str = "the targets may lack acknowledged writes. The leader goes on trying";
 
+const NOT_ACCEPTED: &str = "no backup has been read back from that target";
+
 const QUEUE_LOST: &str = "the targets have all that the database has, but that may lack queued writes. \
     Check them, and send the missing ones again. The next sync does not repeat this";
 
@@ -59,9 +61,9 @@ impl SyncOptions {
 
     /// Starts the backups at a new, emptied or swapped target, and reads the newest one back.
     pub(super) fn accept(self, label: &str, session: &mut Session) -> Result<(), Failure> {
-        interrupt::set_progress_message(NOT_SYNCED.to_owned());
+        interrupt::set_progress_message(NOT_ACCEPTED.to_owned());
         let request = SyncRequest { read_back: vec![label.to_owned()], accept: true };
-        self.run(&request, NOT_SYNCED, session, &mut |answer| answer)
+        self.run(&request, NOT_ACCEPTED, session, &mut |answer| answer)
     }
 
     /// Waits until a backup at each of the `targets` in `added`, the server's answer, has been read back.

@@ -28,6 +28,7 @@ use crate::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
 use crate::os::fs;
 use crate::restore::{
     ArchiveError, BackupInventory, PinName, VerifiedBackup, inventory, local_time, verify,
+    verify_pins,
 };
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
@@ -352,7 +353,11 @@ impl VerifyCommand {
             let VerifiedBackup { backup, end, proven_from, .. } = verified;
             let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();
             let proof = proven_from.map(|old| format!("; {old} and the log give the same pages"));
-            Ok(format!("{backup} is sound{}{end}", proof.unwrap_or_default()))
+            let pins = verify_pins(&spec.location, &scratch)
+                .map_err(|error| error.in_folder(&folder, os::SET_TMPDIR))?;
+            let pins =
+                if pins > 0 { format!("; intact pinned backups: {pins}") } else { String::new() };
+            Ok(format!("{backup} is sound{}{end}{pins}", proof.unwrap_or_default()))
         })
     }
 

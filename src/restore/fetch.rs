@@ -36,6 +36,8 @@ pub(crate) struct FetchedBackup {
     pub(crate) bytes: u64,
     pub(crate) place: String,
     pub(crate) ancestry: Lineage,
+    /// Set for a pinned backup, whose name has no time.
+    pub(crate) taken_at: Option<i64>,
 }
 
 impl BackupCandidates {
@@ -165,7 +167,8 @@ impl BackupCandidates {
                         log::info!("the backup at {place} passed its checks");
                         self.warn_of_rest();
                         durable::rename(&staged, path)?;
-                        return Ok(FetchedBackup { bytes, place, ancestry: self.ancestry });
+                        let ancestry = self.ancestry;
+                        return Ok(FetchedBackup { bytes, place, ancestry, taken_at: None });
                     }
                     Err(why) => why,
                 };

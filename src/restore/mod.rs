@@ -123,7 +123,7 @@ pub(crate) use listing::BackupListing;
 pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};
 pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of_day};
 pub use moment::{Moment, Point, local_time, parse_time};
-pub(crate) use pins::{PinName, PinRecord, fetch_pin};
+pub(crate) use pins::{PinName, PinRecord, fetch_pin, verify_pins};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;
 pub(crate) use rebuild::BuiltState;

@@ -13,6 +13,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,8 @@ use super::fetch::FetchedBackup;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::store::ArchiveError;
-use crate::backends::{BackendError, PIN_PREFIX, StorageBackend, optional};
+use crate::backends::{BackendError, BackendKind, PIN_PREFIX, StorageBackend, optional};
+use crate::os::fs::{self, File};
 use crate::storage::durable;
 use crate::util::stop::Stop;
 
@@ -93,12 +95,25 @@ impl PinName {
             || optional(backend.stat(&self.record_file(backend)))?.is_some())
     }
 
-    /// Deletes the pin. Returns whether the target had it.
-    pub(crate) fn remove_from(&self, backend: &dyn StorageBackend) -> Result<bool, BackendError> {
-        if !self.exists_at(backend)? {
-            return Ok(false);
+    /// Like [`Self::exists_at`], but a directory that may be an unmounted disk is an error.
+    pub(crate) fn find_at(&self, backend: &dyn StorageBackend) -> Result<bool, BackendError> {
+        let exists = self.exists_at(backend)?;
+        if !exists
+            && backend.kind() == BackendKind::Folder
+            && backend.list("")?.is_none_or(|files| files.is_empty())
+        {
+            return Err(BackendError::Temporary(format!(
+                "the directory of {} is missing or empty, so the pin {self} may be out of sight. \
+                 If it is on a disk, mount that",
+                backend.locate(backend.name())
+            )));
         }
-        backend.remove_all(&[self.backup_file(backend), self.record_file(backend)]).map(|()| true)
+        Ok(exists)
+    }
+
+    /// Deletes both files of the pin.
+    pub(crate) fn remove_from(&self, backend: &dyn StorageBackend) -> Result<(), BackendError> {
+        backend.remove_all(&[self.backup_file(backend), self.record_file(backend)])
     }
 }
 
@@ -168,7 +183,7 @@ pub(crate) fn fetch_pin(
     for location in locations {
         let look_up = || -> Result<_, ArchiveError> {
             let listing = BackupListing::of(location, stop)?;
-            if !pin.exists_at(&*listing.backend)? {
+            if !pin.find_at(&*listing.backend)? {
                 return Ok(None);
             }
             let record = pin.read_record(&*listing.backend)?;
@@ -205,6 +220,21 @@ pub(crate) fn fetch_pin(
     result
 }
 
+/// Downloads and checks each pin of a target in the directory `scratch`. Returns their number.
+pub(crate) fn verify_pins(
+    location: &TargetLocation,
+    scratch: &Path,
+) -> Result<usize, ArchiveError> {
+    let (stop, path) = (Stop::default(), scratch.join("pinned.db"));
+    let listing = BackupListing::of(location, &stop)?;
+    let pins = list(&*listing.backend)?;
+    for pin in pins.iter().map(|listed| PinName(listed.name.clone())) {
+        fetch_from(&listing, &pin, pin.read_record(&*listing.backend)?, &path, &stop)?;
+        fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
+    }
+    Ok(pins.len())
+}
+
 fn fetch_from(
     listing: &BackupListing,
     pin: &PinName,
@@ -229,8 +259,14 @@ fn fetch_from(
     let staged = durable::temporary_path(path);
     let bytes = download_checked(stream, &staged, checksum, &identities, stop)
         .map_err(|unusable| unusable.at(&place))?;
+    // A dry run reports the file's time as that of the backup.
+    let taken_at = backup.as_ref().map(|backup| backup.taken_at);
+    if let Some(taken_at) = taken_at {
+        let time = UNIX_EPOCH + Duration::from_millis(taken_at.unsigned_abs());
+        File::open(&staged).and_then(|file| file.set_modified(time)).ok();
+    }
     durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     let ancestry =
         backup.map(|backup| ancestry::of_state(&[], "", &StoredState::of(0, backup), false));
-    Ok(FetchedBackup { bytes, place, ancestry: ancestry.unwrap_or_default() })
+    Ok(FetchedBackup { bytes, place, ancestry: ancestry.unwrap_or_default(), taken_at })
 }

@@ -134,20 +134,51 @@ fn an_encrypted_pin_at_an_append_only_target_survives_prune() {
 #[test]
 fn a_changed_or_missing_pin_is_reported_and_never_restored() {
     let target = TestTarget::new();
-    let node = server(&target.config(&json!({ "compress": "none" })));
+    let config = target.config(&json!({ "compress": "none" }));
+    let (node, verify) = (server(&config), format!("verify --from {config}"));
     pin_one_row(&node);
+    await_backup(&node);
+    assert!(run(&node, &verify, 0).contains("intact pinned backups: 1"));
     let path = target.folder().join(FILE);
     let mut stored = fs::read(&path).unwrap();
     let value = memchr::memmem::rfind(&stored, b"old").unwrap();
     stored[value] = b'O';
     fs::write(&path, &stored).unwrap();
     assert!(run(&node, "restore --pin before-upgrade", 7).contains("has changed"));
+    assert!(run(&node, &verify, 7).contains(FILE));
     fs::write(&path, &stored[..100]).unwrap();
     assert_eq!(pins(&node)[0]["health"], "broken");
     fs::remove_file(&path).unwrap();
     assert_eq!(pins(&node)[0]["health"], "missing");
     run(&node, "restore --pin before-upgrade", 7);
     assert_eq!(node.value("SELECT v FROM t"), "new");
+}
+
+#[test]
+fn a_pin_has_the_writes_that_are_still_queued() {
+    let target = TestTarget::new();
+    let flags = ["-auto-backup", &target.config(&json!({})), "-write-queue-timeout", "1h"];
+    let node = Options::default().flags(&flags).start();
+    node.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
+    assert!(
+        node.post("/db/execute?queue", &json!(["INSERT INTO t(v) VALUES('old')"])).is_success()
+    );
+    run(&node, "backups now --pin before-upgrade", 0);
+    node.execute(&["DELETE FROM t"]);
+    assert_restores(&node, "");
+}
+
+#[test]
+fn a_missing_directory_is_not_taken_for_a_missing_pin() {
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "interval": "1h" }));
+    let node = server(&config);
+    pin_one_row(&node);
+    fs::rename(target.folder(), target.beside("away")).unwrap();
+    assert!(run(&node, "backups unpin before-upgrade", 1).contains("mount"));
+    assert!(
+        run(&node, &format!("restore --pin before-upgrade --from {config}"), 3).contains("mount")
+    );
 }
 
 #[test]

@@ -42,7 +42,8 @@ fn add_accepts_a_new_directory_and_the_old_one_may_return() {
         node.start();
         if rows == 3 {
             assert!(client(&node, &[], "backups sync", 1).contains("quorlite backups accept 1"));
-            client(&node, &[], &add, 0);
+            assert!(client(&node, &[], &add, 0).contains("a new one has begun"));
+            assert!(!client(&node, &[], &add, 0).contains("a new one has begun"));
         }
         assert_restorable(&node, &target, rows);
     }

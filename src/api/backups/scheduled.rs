@@ -76,8 +76,20 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
     let answer = if is_new {
+        // Queued writes are acknowledged before they reach the database.
+        let FlushedQueues { warnings, .. } = flush_queues(call)?;
         call.node.await_inherited(call.params.timeout())?;
-        board.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone())
+        let mut answer =
+            board.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone());
+        if let Ok(answer) = &mut answer
+            && let Some(first) = answer.targets.iter_mut().find(|target| target.error.is_none())
+            && !warnings.is_empty()
+        {
+            first.warning = Some(
+                warnings.into_iter().chain(first.warning.take()).collect::<Vec<_>>().join("; "),
+            );
+        }
+        answer
     } else {
         board.unpin(&name)
     };

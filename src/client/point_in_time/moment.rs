@@ -55,7 +55,9 @@ impl PastStateOptions {
         };
         let way = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };
         let fetched = fetched.map_err(|error| error.in_folder(&folder, way))?;
-        session.terminal.remark(format_args!("the {kind} backup is {}", fetched.place));
+        let time = fetched.taken_at.map(|time| format!(", taken {}", restore::local_time(time)));
+        let (place, time) = (&fetched.place, time.unwrap_or_default());
+        session.terminal.remark(format_args!("the {kind} backup is {place}{time}"));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
         copies::make_private(&file).map_err(failed)?;
