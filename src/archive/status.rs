@@ -402,7 +402,7 @@ pub(crate) struct ArchiveSettings {
     /// Whether the log is removed together with its backups.
     pub(crate) expires: bool,
     /// Bytes of disk space to leave free.
-    pub(crate) min_free: u64,
+    pub(crate) min_free: os::FreeMargin,
     pub(crate) address: BackendConfig,
     pub(crate) keys: EncryptionKeys,
     /// Its position among the node's archives.

@@ -337,7 +337,7 @@ impl Archiver {
         while let Some(writer) = self.writer.as_mut().filter(|it| it.archived < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
-            if let Some(free) = free.filter(|free| *free < self.settings.min_free) {
+            if let Some(free) = free.filter(|free| *free < self.settings.min_free.bytes()) {
                 return Err(ArchiveWriteError::Full { target: self.target.describe(), free });
             }
             // A disk may have been unmounted, also behind a command. A bucket cannot be, and there
@@ -407,7 +407,7 @@ impl Archiver {
         }
         let (folder, backups) = (self.proof_folder(), pair.clone());
         let (bytes, left) =
-            (self.status.with(|status| status.newest_bytes), self.settings.min_free);
+            (self.status.with(|status| status.newest_bytes), self.settings.min_free.bytes());
         let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
         // The proof waits for the end of an outage. The log must report one at once.
         let address = self.settings.address.waiting();
@@ -454,7 +454,7 @@ mod tests {
             every: Duration::ZERO,
             proves: false,
             expires: true,
-            min_free: 0,
+            min_free: os::FreeMargin::new(0, None),
             address: crate::backends::BackendConfig::new("file", sub),
             keys: crate::encrypt::EncryptionKeys::default(),
             number: 0,

@@ -54,7 +54,7 @@ pub(super) struct BackupPlan {
     /// The retention policy; `None` keeps everything.
     pub(super) keep: Option<RetentionPolicy>,
     /// Bytes of disk space to leave free.
-    pub(super) min_free: u64,
+    pub(super) min_free: os::FreeMargin,
     pub(super) log: Option<archive::ArchiveSettings>,
     pub(super) keys: EncryptionKeys,
     /// Whether nothing at the target is replaced or removed by this node.
@@ -205,8 +205,8 @@ pub(super) fn plan(
         ));
     }
     let dir = address.sub.peek("dir").unwrap_or_default();
-    let disks = [Some(folder), dir.as_str().map(Path::new)];
-    let min_free = disks.into_iter().flatten().fold(MIN_FREE_DEFAULT, |it, at| os::margin(at, it));
+    let min_free =
+        os::FreeMargin::new(os::margin(folder, MIN_FREE_DEFAULT), dir.as_str().map(Path::new));
     let (frequency, keep) = (BackupFrequency::take(&mut fields)?, stated.keep);
     forbid(
         frequency.is_none() && !(has_log && keep.is_some_and(|keep| keep.within.is_some())),
@@ -220,7 +220,7 @@ pub(super) fn plan(
         vacuum: fields.flag("vacuum")?.unwrap_or(false),
         verify: fields.flag("verify")?.unwrap_or(true),
         keep,
-        min_free: fields.bytes("min_free")?.unwrap_or(min_free),
+        min_free: fields.bytes("min_free")?.map_or(min_free, |set| os::FreeMargin::new(set, None)),
         log: None,
         keys: keys(&mut fields)?,
         is_append_only: stated.append_only == Some(true),
@@ -328,7 +328,7 @@ fn log(
         every,
         proves: proves.unwrap_or(true),
         expires: plan.keep.is_some() || plan.is_append_only,
-        min_free: plan.min_free,
+        min_free: plan.min_free.clone(),
         address,
         keys: plan.keys.clone(),
         number: 0,
@@ -418,7 +418,7 @@ mod tests {
             ("0 3 * * *", BackupCompression::Zstd)
         );
         assert_eq!(
-            (plan.min_free, plan.address.link.max_rate, plan.verify),
+            (plan.min_free.bytes(), plan.address.link.max_rate, plan.verify),
             (1 << 30, Some(2 << 20), false)
         );
         assert_eq!(

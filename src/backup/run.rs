@@ -269,7 +269,7 @@ impl BackupRunner {
     ) -> Result<StagedBackup, BackupError> {
         let folder = &self.target.context.folder;
         // If the disk has filled up since, free the space for the node.
-        let has_space = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free);
+        let has_space = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free.bytes());
         let held =
             self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag);
         if let Some(staged) = held {

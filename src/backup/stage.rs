@@ -164,7 +164,7 @@ fn check_local_space(
     folder: &Path,
 ) -> Result<(), BackupError> {
     let copies = if plan.vacuum { 2 } else { 1 };
-    let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free);
+    let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free.bytes());
     let free = os::make_room_with(folder, needed, os::PastUse::ForBackup)
         .map_err(|error| durable::at(folder, &error))?;
     if free < needed {

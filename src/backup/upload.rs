@@ -247,7 +247,7 @@ impl BackupRunner {
         let alike =
             catalogue.newest().filter(|newest| newest.packed == self.plan.compression.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
-        let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
+        let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free.bytes());
         self.target.backend.make_room(needed);
         let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         if free < needed {

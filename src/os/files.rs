@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -101,6 +101,24 @@ pub(crate) fn margin(path: &Path, usual: u64) -> u64 {
     /// A job may need several margins at once, and must still fit beside the node's own.
     const SHARE_OF_DISK: u64 = 16;
     usual.min(disk_bytes(path) / SHARE_OF_DISK)
+}
+
+/// Bytes to leave free. It looks at the disk only when it is used, because that disk may hang.
+#[derive(Clone, Debug)]
+pub(crate) struct FreeMargin {
+    usual: u64,
+    /// A small disk at this path lowers the margin, as in [`margin`].
+    path: Option<PathBuf>,
+}
+
+impl FreeMargin {
+    pub(crate) fn new(usual: u64, path: Option<&Path>) -> Self {
+        Self { usual, path: path.map(Path::to_owned) }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.path.as_ref().map_or(self.usual, |path| margin(path, self.usual))
+    }
 }
 
 /// Whether a write failed because of a full disk, a quota or the file size limit (`ulimit -f`).

@@ -28,8 +28,8 @@ mod worker;
 pub(crate) use clock::{backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds};
 pub use clock::{now, patience, since, wall_clock};
 pub(crate) use files::{
-    MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared, margin,
-    unlock, write_out,
+    FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared,
+    margin, unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use guest::Guest;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::installing::shell;
 use crate::support::server::free_port;
-use crate::support::skipping::skip;
+use crate::support::skipping::{lacks, skip};
 
 /// Runs a script in a mount namespace of its own. `start` there waits for a new server, which it
 /// runs through the command in its arguments.
@@ -13,19 +13,21 @@ fn run_with_own_mounts(script: &str) {
     if !unshared.is_ok_and(|output| output.status.success()) {
         return skip("a mount namespace needs root");
     }
-    let (scratch, http, raft) = (tempfile::tempdir().unwrap(), free_port(), free_port());
+    let (scratch, http, raft) =
+        (tempfile::tempdir().expect("a directory can be made"), free_port(), free_port());
     let functions = format!(
-        r#"exec 2>&1; set -x; chmod 755 .
+        r#"exec 2>&1; set -x; chmod 755 .; raft=127.0.0.1:{raft}
         export PATH=$programs:$PATH QUORLITE_HOST=127.0.0.1:{http} QUORLITE_CONFIG=
         fails() {{ if "$@" >said 2>&1; then cat said; exit 1; fi; cat said; }}
         start() {{
-            "$@" quorlited -http-addr $QUORLITE_HOST -raft-addr 127.0.0.1:{raft} data >log 2>&1 &
+            "$@" quorlited -http-addr $QUORLITE_HOST -raft-addr $raft data >log 2>&1 &
             trap "kill -9 $!; wait" EXIT
             quorlite ready --wait 2m
             quorlite execute 'CREATE TABLE t(v)'
         }}"#
     );
-    std::fs::write(scratch.path().join("script"), format!("{functions}\n{script}")).unwrap();
+    std::fs::write(scratch.path().join("script"), format!("{functions}\n{script}"))
+        .expect("the script can be written");
     shell(scratch.path(), "unshare -m sh -e script");
 }
 
@@ -147,5 +149,26 @@ fn no_target_is_added_on_a_listed_disk_that_is_not_mounted() {
         fails quorlite backups add file://$PWD/usb/db
         grep 'is not mounted' said
         test ! -e usb/db"#,
+    );
+}
+
+/// Links are read only outside file systems that may block, which a test of `os::mounts` covers.
+#[test]
+fn the_main_thread_only_reads_the_links_of_a_target() {
+    if lacks("strace") {
+        return;
+    }
+    run_with_own_mounts(
+        r#"
+        start
+        quorlite backups add file://$PWD/usb/db
+        kill $!; wait
+        start_again="quorlited -http-addr $QUORLITE_HOST -raft-addr $raft data"
+        strace -D -o calls -e trace=%file $start_again >log 2>&1 &
+        trap "kill -9 $!; wait" EXIT
+        quorlite ready --wait 2m
+        until grep 'HTTP API available' log; do sleep 0.1; done
+        grep 'readlink.*/usb/db' calls
+        test -z "$(grep /usb calls | grep -v ^readlink)""#,
     );
 }
