@@ -103,6 +103,19 @@ fn an_upgrade_records_the_disk_behind_a_link() {
 }
 
 #[test]
+fn a_link_to_a_shared_directory_does_not_change_its_owner() {
+    let script = r#"
+        install -d -o 4242 -m 755 shared shared/photos shared/lock
+        ln -s shared link
+        fails sh prepare $PWD/link root
+        test "$(stat -c '%u %a' shared)" = '4242 755'
+        eval "$(grep -o 'sudo .*' said)"
+        sh prepare $PWD/link root
+        test "$(stat -c %u shared/photos)" = 4242"#;
+    run_with_own_mounts(&format!("{INSTALL_PREPARE}{script}"));
+}
+
+#[test]
 fn doctor_reports_a_sandbox_that_pins_an_unmounted_disk() {
     run_with_own_mounts(
         r#"

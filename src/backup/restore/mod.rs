@@ -255,7 +255,7 @@ impl Restore {
     ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
         log::info!("auto-restore: fetching {}", copies.describe());
         let staged = self.folder.join(FETCHED);
-        let restore::FetchedBackup { bytes, place, ancestry } = copies.fetch(&staged)?;
+        let restore::FetchedBackup { bytes, place, ancestry, .. } = copies.fetch(&staged)?;
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
         Ok((staged, ancestry))
     }
