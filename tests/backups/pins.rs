@@ -25,13 +25,14 @@ fn pins(node: &Server) -> Value {
 /// Pins a database with one row, and then changes that row.
 fn pin_one_row(node: &Server) {
     node.execute(&["INSERT INTO t(v) VALUES('old')"]);
-    assert!(run(node, "backups now --pin before-upgrade", 0).contains("pinned, before-upgrade"));
+    let output = run(node, "backups now --pin before-upgrade", 0);
+    assert!(output.contains("pinned, before-upgrade"), "{output}");
     node.execute(&["UPDATE t SET v = 'new'"]);
 }
 
 fn assert_restores(node: &Server, options: &str) {
     run(node, format!("restore --pin before-upgrade {options}").trim_end(), 0);
-    assert_eq!(node.value("SELECT group_concat(v) FROM t"), "old");
+    assert_eq!(node.value("SELECT group_concat(v) FROM t"), "old", "{options}");
 }
 
 #[test]
