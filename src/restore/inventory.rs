@@ -156,10 +156,7 @@ pub(crate) fn inventory(
             error = error
                 .or(open_timelines(&listing.location, None, stop).err().map(|why| why.to_string()));
         }
-        let pins = pins::list(&*listing.backend).unwrap_or_else(|why| {
-            log::warn!("cannot list the pinned backups: {why}");
-            Vec::new()
-        });
+        let pins = pins::list(&*listing.backend);
         if error.is_none() && described.is_empty() && pins.is_empty() {
             let refusal = super::emptiness::check_answers(&*listing.backend).err();
             error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |why| why.to_string()));

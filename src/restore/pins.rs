@@ -131,8 +131,16 @@ impl fmt::Display for PinName {
     }
 }
 
-/// The pins at a target, by name. A target that cannot be listed shows none.
-pub(super) fn list(backend: &dyn StorageBackend) -> Result<Vec<ListedPin>, BackendError> {
+/// The pins at a target, by name. A target that cannot be listed shows none, because its other
+/// backups can still be used.
+pub(super) fn list(backend: &dyn StorageBackend) -> Vec<ListedPin> {
+    try_list(backend).unwrap_or_else(|why| {
+        log::warn!("cannot look for pinned backups: {why}");
+        Vec::new()
+    })
+}
+
+fn try_list(backend: &dyn StorageBackend) -> Result<Vec<ListedPin>, BackendError> {
     let files = match backend.list("") {
         Err(BackendError::Denied(_)) => Vec::new(),
         files => files?.unwrap_or_default(),
@@ -227,7 +235,7 @@ pub(crate) fn verify_pins(
 ) -> Result<usize, ArchiveError> {
     let (stop, path) = (Stop::default(), scratch.join("pinned.db"));
     let listing = BackupListing::of(location, &stop)?;
-    let pins = list(&*listing.backend)?;
+    let pins = list(&*listing.backend);
     for pin in pins.iter().map(|listed| PinName(listed.name.clone())) {
         fetch_from(&listing, &pin, pin.read_record(&*listing.backend)?, &path, &stop)?;
         fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;

@@ -192,6 +192,7 @@ fn a_command_gets_a_pin_only_if_it_stores_each_name_separately() {
             "command": format!("{file}; cat > $f.part && mv $f.part $f"),
             "fetch": format!("{file}; cat $f 2>/dev/null || [ ! -e $f ]"),
             "remove": format!("{file}; rm -f $f"),
+            "list": "exit 1",
         });
         let config = target.exec_config(&sub, &json!({ "timestamp": timestamp }));
         let node = server(&config);
@@ -201,6 +202,9 @@ fn a_command_gets_a_pin_only_if_it_stores_each_name_separately() {
             run(&node, "backups unpin before-upgrade", 0);
         } else {
             assert!(run(&node, "backups now --pin a", 1).contains("timestamp"));
+            await_backup(&node);
+            // A listing that fails must not fail the check of the other backups.
+            run(&node, &format!("verify --from {config}"), 0);
         }
         assert!(!target.names().iter().any(|name| name.contains("pin-")), "{:?}", target.names());
     }
