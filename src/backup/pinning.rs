@@ -3,11 +3,12 @@
 //! A pin is taken by each target's backup thread, but it leaves the catalogue, the timetable and
 //! the target's status alone. An existing pin is never replaced.
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::bounded;
 
 use super::answers::{OnDemandAnswer, TargetOutcome};
 use super::error::BackupError;
-use super::on_demand::{self, OnDemandResult};
+use super::on_demand;
+use super::requests::PinRequest;
 use super::run::{BackupOutcome, BackupRunner, may_replace};
 use super::stage;
 use super::target_status::TargetStatus;
@@ -18,14 +19,6 @@ use crate::restore::catalogue::BackupRecord;
 use crate::restore::{PinName, PinRecord, TargetLocation};
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
-
-/// Asks a backup thread for a pinned backup.
-#[derive(Debug)]
-pub(super) struct PinRequest {
-    pub(super) name: PinName,
-    pub(super) id: String,
-    pub(super) reply: Sender<OnDemandResult>,
-}
 
 /// Why a command has changed no target.
 #[derive(Debug, thiserror::Error)]

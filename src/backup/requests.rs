@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
 use super::on_demand::OnDemandResult;
-use super::pinning::PinRequest;
 use super::run::BackupRunner;
 use crate::backends::{BackendError, BackendKind};
 use crate::os::{self, lock};
+use crate::restore::PinName;
 use crate::util::streams;
 
 /// Shortest pause between two lookups. Each is a request or a command.
@@ -55,6 +55,14 @@ impl LookupTimes {
     fn pause(&self) -> Duration {
         (Duration::from_millis(250) * self.good).clamp(POLL_EVERY, POLL_EVERY_MAX)
     }
+}
+
+/// Asks for a pinned backup.
+#[derive(Debug)]
+pub(super) struct PinRequest {
+    pub(super) name: PinName,
+    pub(super) id: String,
+    pub(super) reply: Sender<OnDemandResult>,
 }
 
 #[derive(Debug)]
