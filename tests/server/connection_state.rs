@@ -212,3 +212,22 @@ fn a_url_turns_foreign_keys_off_for_one_program() {
     let (error, warning) = closing(&server, "/v2/pipeline", &["DELETE FROM p"]);
     assert!(error.is_null() && warning.contains("without its foreign key actions"), "{warning}");
 }
+
+#[test]
+fn a_drop_that_leaves_out_a_cascade_warns_unless_the_client_has_asked_for_that() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE c(p REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES(1)"]);
+    for (pragma, table, warns) in [("ON", "p", true), ("ON", "other", false), ("OFF", "p", false)] {
+        server.execute(&[&format!(
+            "CREATE TABLE {table}(id PRIMARY KEY); INSERT INTO {table} VALUES(1)"
+        )]);
+        closing(&server, "/v2/pipeline", &[&format!("PRAGMA foreign_keys={pragma}")]);
+        let (error, warning) = closing(&server, "/v2/pipeline", &[&format!("DROP TABLE {table}")]);
+        assert_eq!(
+            (error, warning.contains("DROP TABLE")),
+            (Value::Null, warns),
+            "{pragma} {table}"
+        );
+    }
+    assert_eq!(server.value("SELECT count(*) FROM c"), 1);
+}

@@ -22,15 +22,18 @@ pub(crate) enum StateWarning {
     UnusedKeysOff,
     /// A statement has run without foreign keys, because its client may have sent that pragma.
     SkippedKeyActions,
+    /// A session that has not turned foreign keys on itself has dropped a parent table.
+    DropWithoutKeyActions,
 }
 
 impl StateWarning {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::EarlierCounter,
         Self::UnsetCounter,
         Self::UnusedState,
         Self::UnusedKeysOff,
         Self::SkippedKeyActions,
+        Self::DropWithoutKeyActions,
     ];
 
     pub(crate) fn message(self) -> &'static str {
@@ -53,6 +56,11 @@ impl StateWarning {
                 "PRAGMA foreign_keys=OFF has ended with its session before any statement used it. \
                  To turn foreign keys off for one program, end its URL with /foreign-keys-off/, \
                  including the last slash"
+            }
+            Self::DropWithoutKeyActions => {
+                "DROP TABLE has kept the rows that refer to the table, so that a migration can \
+                 rebuild it. To run their foreign key actions, send PRAGMA foreign_keys=ON in the \
+                 same session"
             }
             Self::SkippedKeyActions => {
                 "a statement has run without its foreign key actions, because a client with the \

@@ -281,15 +281,10 @@ impl Applier {
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
-        // A statement that cannot be compiled gets its own error below.
-        let has_unwanted_actions = called.context.forbids_key_actions(class)
-            && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true);
-        if has_unwanted_actions {
-            if !step.is_of_tool() {
-                return Ok(SessionStepResult::Failed(StepError::unexpected_key_action()));
-            }
-            called.context.warnings.add(StateWarning::SkippedKeyActions);
-        }
+        let spares_keys = match self.spares_foreign_keys(step, &mut called.context) {
+            Ok(spares_keys) => spares_keys,
+            Err(refusal) => return Ok(SessionStepResult::Failed(refusal)),
+        };
         let run = Executor {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
@@ -298,7 +293,6 @@ impl Applier {
             ..self.executor(RowsOf::All, false)
         };
         let CallResult { context, results, .. } = called;
-        let spares_keys = has_unwanted_actions || context.suspends_foreign_keys(class);
         let mut perform = || run.perform(step, context, results, None);
         let done = if spares_keys {
             without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?
@@ -328,6 +322,35 @@ impl Applier {
             self.effects.get_mut().skip_text();
         }
         Ok(done)
+    }
+
+    /// Whether a step runs without foreign keys although its session has them on. Warns if that
+    /// leaves out an action which the client may expect.
+    fn spares_foreign_keys(
+        &mut self,
+        step: &SessionStep,
+        context: &mut SessionContext,
+    ) -> Result<bool, StepError> {
+        // A statement that cannot be compiled gets its own error when it runs.
+        let mut has_actions = || {
+            self.as_trusted(|connection| has_key_actions(connection, &step.statement.sql))
+                == Ok(true)
+        };
+        let class = step.class();
+        if context.suspends_foreign_keys(class) {
+            if class == StatementClass::Drop && !context.expects_keys_off && has_actions() {
+                context.warnings.add(StateWarning::DropWithoutKeyActions);
+            }
+            return Ok(true);
+        }
+        if !(context.forbids_key_actions(class) && has_actions()) {
+            return Ok(false);
+        }
+        if !step.is_of_tool() {
+            return Err(StepError::unexpected_key_action());
+        }
+        context.warnings.add(StateWarning::SkippedKeyActions);
+        Ok(true)
     }
 
     pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {
