@@ -158,7 +158,9 @@ fn a_changed_or_missing_pin_is_reported_and_never_restored() {
 #[test]
 fn a_pin_has_the_writes_that_are_still_queued() {
     let target = TestTarget::new();
-    let flags = ["-auto-backup", &target.config(&json!({})), "-write-queue-timeout", "1h"];
+    // No scheduled backup is due, so only the pin shows the client that it has the right directory.
+    let config = target.config(&json!({ "interval": "1h" }));
+    let flags = ["-auto-backup", &config, "-write-queue-timeout", "1h"];
     let node = Options::default().flags(&flags).start();
     node.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
     assert!(

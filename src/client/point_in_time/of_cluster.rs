@@ -104,6 +104,14 @@ fn check_folder(spec: &TargetSpec, of_leader: &BackupInventory) -> Result<(), Un
     {
         return Ok(());
     }
+    // Before the first scheduled backup, only a pin can identify the directory.
+    if let Some(there) = there
+        && newest(there).is_none()
+        && let Some(pin) = there.pins.first()
+        && here.pins.iter().any(|own| (&own.name, &own.taken_at) == (&pin.name, &pin.taken_at))
+    {
+        return Ok(());
+    }
     let (time, cluster) = there.and_then(newest).ok_or(UnreadTarget::NoBackup)?;
     // The leader may have taken another backup since its answer.
     let is_same = newest(here).is_some_and(|own| own.0 >= time && own.1 == cluster);
