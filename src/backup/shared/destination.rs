@@ -47,7 +47,7 @@ impl TargetDestination {
         Self::Bucket { host: host_of(&text("endpoint").to_ascii_lowercase()).to_owned(), url }
     }
 
-    /// Follows the symbolic links of this box. The start calls this, so it does not look inside a
+    /// Follows the symbolic links of this host. The start calls this, so it does not look inside a
     /// network share or an automount point that lacks its disk.
     pub(in crate::backup) fn on_this_box(address: &BackendConfig) -> Self {
         match Self::of(address) {
