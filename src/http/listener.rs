@@ -199,6 +199,11 @@ impl Acceptor {
             if !self.wait_for_client() {
                 return;
             }
+            // Another thread may have held the last descriptor when the spare was to be reopened.
+            // If a client got it next, later clients could be neither accepted nor refused.
+            if self.spare.is_none() {
+                self.spare = File::open("/dev/null").ok();
+            }
             match self.listeners[turn].accept() {
                 Ok((socket, peer)) => {
                     failures = 0;
