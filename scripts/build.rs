@@ -54,12 +54,17 @@ const PYTHON_DRIVER: &str = "src/python";
 /// Set for packages, which must name the very commit that they were built from.
 const WATCH_GIT: &str = "QUORLITE_WATCH_GIT";
 
+/// Further options for compiling SQLite, one on each line. `scripts/build-static` sets them for
+/// profile-guided optimisation, and relies on a change to recompile the whole crate.
+const SQLITE_FLAGS: &str = "QUORLITE_SQLITE_FLAGS";
+
 /// The folders whose files `include_packed!` can take.
 const PACKED: [&str; 3] = ["src/manual", "src/api/console", "src/api/console/views"];
 
 fn main() {
     watch_sources().expect("the source directory can be read");
     println!("cargo::rerun-if-env-changed={WATCH_GIT}");
+    println!("cargo::rerun-if-env-changed={SQLITE_FLAGS}");
     // Clippy runs its own copy of this script, and links nothing.
     if !cfg!(clippy) {
         compile_sqlite().expect("the build folder can be written");
@@ -113,6 +118,9 @@ fn compile_sqlite() -> io::Result<()> {
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
         // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
         .flags(["-D_FILE_OFFSET_BITS=64", "-D_TIME_BITS=64"])
+        // Lets the compiler inline SQLite's public functions, such as `sqlite3_free`, into the rest.
+        .flag_if_supported("-fno-semantic-interposition")
+        .flags(variable(SQLITE_FLAGS).lines())
         .opt_level_str(level)
         .debug(false)
         .warnings(false)
