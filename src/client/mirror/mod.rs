@@ -181,7 +181,7 @@ impl MirrorState<'_> {
         if !self.is_patchable || !self.file.exists() {
             let following = self.make(session)?;
             self.is_patchable = true;
-            return Ok(Some(following));
+            return Ok(following);
         }
         let opened = file::Mirror::open(self.file).and_then(|file| Ok((file.checksums()?, file)));
         let patched = match opened {
@@ -208,8 +208,9 @@ impl MirrorState<'_> {
         }
     }
 
-    /// Makes a new file, which gets its name when it is whole.
-    fn make(&mut self, session: &mut Session) -> Result<OpenMirror, Failure> {
+    /// Makes a new file, which gets its name when it is whole. Returns `None` if another program
+    /// has written to it before it could be opened, so that it needs a comparison.
+    fn make(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let mut sums = Vec::new();
         delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
@@ -226,6 +227,7 @@ impl MirrorState<'_> {
             let count = content.read(&mut buffer).map_err(cut)?;
             new.write_all(&buffer[..count]).map_err(local)?;
         }
+        let made = file::seal(&new).map_err(local)?;
         durable::sync(&new, &path).map_err(local)?;
         drop(new);
         self.lock_file.allow_overwrite(self.file)?;
@@ -246,7 +248,7 @@ impl MirrorState<'_> {
         temp_path.publish(self.file, publish).map_err(local)?;
         interrupt::forget_published();
         let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
-        Ok(OpenMirror { file, at, compared: Instant::now() })
+        Ok(file.was_opened_as(made).then(|| OpenMirror { file, at, compared: Instant::now() }))
     }
 
     /// Comes before the file is overwritten with `state`. Keeps it if it may be the last copy.

@@ -32,6 +32,7 @@ use super::draft::ChainStep;
 use super::page_writer::PageWriter;
 use crate::db::export::copy;
 use crate::db::export::delta::{self, Patched};
+use crate::db::files::header::WAL_BYTES;
 pub(crate) use crate::db::files::wal::beside;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::{Fault, FaultKind};
@@ -50,6 +51,7 @@ const WAL_BYTES_KEPT: u64 = 4 << 20;
 
 /// Offsets in the header, and its length (SQLite: fileformat2.html, 1.3).
 const PAGE_SIZE_AT: usize = 16;
+const JOURNAL_MODE_AT: u64 = 18;
 const ENCODING_AT: usize = 59;
 const HEADER_BYTES: usize = 100;
 
@@ -151,11 +153,25 @@ struct MirrorFingerprint {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct FileStat {
+pub(crate) struct FileStat {
     inode: u64,
     bytes: u64,
     /// Seconds and nanoseconds.
     modified: (i64, i64),
+}
+
+impl FileStat {
+    fn new(found: &fs::Metadata) -> Self {
+        let modified = (found.mtime(), found.mtime_nsec());
+        Self { inode: found.ino(), bytes: found.size(), modified }
+    }
+}
+
+/// Puts a new copy of the database into WAL mode, so that [`Mirror::open`] will not write to it.
+/// Returns its state for [`Mirror::was_opened_as`].
+pub(crate) fn seal(copy: &File) -> io::Result<FileStat> {
+    copy.write_all_at(&WAL_BYTES, JOURNAL_MODE_AT)?;
+    Ok(FileStat::new(&copy.metadata()?))
 }
 
 /// An open connection cannot follow a change of the page size or the encoding. A database without
@@ -201,6 +217,12 @@ impl Mirror {
         Ok(mirror)
     }
 
+    /// Whether no other program has written to the file between [`seal`] and [`Self::open`].
+    pub(crate) fn was_opened_as(&self, sealed: FileStat) -> bool {
+        let MirrorFingerprint { main, wal, .. } = self.fingerprint;
+        main == Some(sealed) && wal.is_none_or(|wal| wal.bytes == 0)
+    }
+
     /// Closes the file, and writes its header again, so that it opens even if that was destroyed.
     /// Returns false if its name has gone to another file.
     pub(crate) fn close(self) -> bool {
@@ -218,16 +240,12 @@ impl Mirror {
 
     fn read_fingerprint(&self) -> rusqlite::Result<MirrorFingerprint> {
         let commits = self.connection.pragma_query_value(None, "data_version", |row| row.get(0))?;
-        let of = |ending| {
-            let found = fs::metadata(beside(&self.path, ending)).ok()?;
-            let modified = (found.mtime(), found.mtime_nsec());
-            Some(FileStat { inode: found.ino(), bytes: found.size(), modified })
-        };
+        let stat = |ending| Some(FileStat::new(&fs::metadata(beside(&self.path, ending)).ok()?));
         Ok(MirrorFingerprint {
             data_version: commits,
-            main: of(""),
-            wal: of("-wal"),
-            wal_index_inode: of("-shm").map(|file| file.inode),
+            main: stat(""),
+            wal: stat("-wal"),
+            wal_index_inode: stat("-shm").map(|file| file.inode),
         })
     }
 
@@ -405,5 +423,27 @@ impl PageFile for Mirror {
             own[SCHEMA_COOKIE].copy_from_slice(&version.to_be_bytes());
         }
         self.connection.prepare_cached(base::INSERT)?.execute((number, own)).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_before_the_first_open_is_noticed() {
+        // A writer that is still open leaves its change in the WAL.
+        for (is_written, stays_open) in [(false, false), (true, false), (true, true)] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("mirror.db");
+            Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
+            let sealed = seal(&OpenOptions::new().write(true).open(&path).unwrap()).unwrap();
+            let other = Connection::open(&path).unwrap();
+            if is_written {
+                other.execute_batch("CREATE TABLE u(a)").unwrap();
+            }
+            let _other = stays_open.then_some(other);
+            assert_eq!(Mirror::open(&path).unwrap().was_opened_as(sealed), !is_written);
+        }
     }
 }
