@@ -118,8 +118,6 @@ fn compile_sqlite() -> io::Result<()> {
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
         // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
         .flags(["-D_FILE_OFFSET_BITS=64", "-D_TIME_BITS=64"])
-        // Lets the compiler inline SQLite's public functions, such as `sqlite3_free`, into the rest.
-        .flag_if_supported("-fno-semantic-interposition")
         .flags(variable(SQLITE_FLAGS).lines())
         .opt_level_str(level)
         .debug(false)
