@@ -1,4 +1,4 @@
-/* SQLite's source, with one correction, an index of parameter names, and two functions that its
+/* SQLite's source, with one correction, an index of parameter names, and three functions that its
  * API lacks. */
 
 /* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
@@ -109,6 +109,12 @@ static const char *quorlite_find_name(int *list, int number) {
  * Overriding the SQL function is not enough: it cannot tell that a statement of a trigger has ended
  * with no changed row. */
 void quorlite_set_changes(sqlite3 *db, sqlite3_uint64 count) { db->nChange = count; }
+
+/* Lowers the limit of the main database's page cache to `kib`, or with 0 restores it. Unlike
+ * PRAGMA cache_size, this compiles no statement and leaves the memory for sorts as it is. */
+void quorlite_limit_cache(sqlite3 *db, int kib) {
+  sqlite3BtreeSetCacheSize(db->aDb[0].pBt, kib ? -kib : db->aDb[0].pSchema->cache_size);
+}
 
 /* Converts a real as the parser does. A query with CAST takes many times as long. */
 double quorlite_read_real(const char *text) {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use super::counters::{Count, Tally};
 use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_GUARANTEED};
 use super::registry::ClientSocket;
-use crate::os;
+use crate::{memory, os};
 
 /// The threads of all pools in this process, and their limit.
 static TOTAL_THREADS: AtomicUsize = AtomicUsize::new(0);
@@ -98,6 +98,7 @@ impl ThreadPool {
     }
 
     fn run(&self) {
+        let _memory = memory::claim_connection();
         while let Some(link) = self.next() {
             (self.work)(link);
         }

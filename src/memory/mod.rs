@@ -5,6 +5,7 @@
 //! | `shares` | how the budget is divided |
 //! | `queue` | who gets memory next; pure |
 //! | `pool` | a share that threads wait for |
+//! | `spare` | lends what clients are not using to the write-back cache |
 //! | `job` | the account of one thread's work, which SQLite's allocator charges |
 //!
 //! Clients draw from two pools, always in this order: one for requests, then [`work`]. Nobody waits
@@ -21,6 +22,7 @@ mod job;
 mod pool;
 mod queue;
 mod shares;
+mod spare;
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -30,6 +32,7 @@ pub(crate) use job::{
 };
 pub(crate) use pool::{MemoryPool, MemoryShortage, MemoryTimeout, Reservation};
 pub(crate) use shares::{BudgetOptions, MemoryShares};
+pub(crate) use spare::{Borrower, Claim, Loan, SpareMemory};
 
 static SHARES: OnceLock<MemoryShares> = OnceLock::new();
 
@@ -59,4 +62,19 @@ pub(crate) fn scaled(usual: usize) -> usize {
 pub(crate) fn work() -> &'static Arc<MemoryPool> {
     static WORK: LazyLock<Arc<MemoryPool>> = LazyLock::new(|| MemoryPool::new(shares().work));
     &WORK
+}
+
+/// The part of the budget that belongs to clients, and that the cache may borrow.
+pub(crate) fn spare() -> &'static Arc<SpareMemory> {
+    static SPARE: LazyLock<Arc<SpareMemory>> =
+        LazyLock::new(|| SpareMemory::new(shares().lendable));
+    &SPARE
+}
+
+/// Keeps the memory of a connection's thread from being lent.
+pub(crate) fn claim_connection() -> Claim {
+    /// A thread that has served a request keeps about 48 KiB, which is more than its share. Without
+    /// a loan, the unused part of the pools covers the difference.
+    const SHARES_CLAIMED: u64 = 2;
+    spare().claim_until_drop(SHARES_CLAIMED * shares().connection_bytes)
 }

@@ -118,6 +118,7 @@ impl MemoryPool {
         if bytes > 0 {
             lock(&self.queue).add(held.ticket, bytes);
             held.bytes = bytes;
+            super::spare().claim(bytes).ok();
         }
         held
     }
@@ -205,7 +206,9 @@ impl Reservation {
         }
         let request = ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes };
         let mut queue = lock(&self.pool.queue);
-        if !queue.grant(request) {
+        if queue.grant(request) {
+            drop(queue);
+        } else {
             if timeout.time_max.is_zero() {
                 return Err(MemoryShortage::Busy);
             }
@@ -214,7 +217,11 @@ impl Reservation {
             self.pool.wait(self.ticket, timeout)?;
         }
         self.bytes = bytes;
-        Ok(())
+        super::spare().claim(bytes - request.from).map_err(|error| {
+            log::warn!("the cache cannot give back the memory that it has borrowed: {error}");
+            self.shrink_to(request.from);
+            MemoryShortage::Busy
+        })
     }
 
     /// Gives back all but `bytes`.
@@ -226,6 +233,7 @@ impl Reservation {
         if self.bytes.saturating_sub(bytes) > self.pool.size.common / 2 {
             crate::os::return_memory();
         }
+        super::spare().release(self.bytes - bytes);
         let mut queue = lock(&self.pool.queue);
         queue.set(ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes });
         self.bytes = bytes;

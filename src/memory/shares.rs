@@ -90,6 +90,10 @@ pub(crate) struct MemoryShares {
     cache: u64,
     /// How many clients may be connected.
     pub(crate) connections: usize,
+    /// The stack and the buffers of each of them.
+    pub(super) connection_bytes: u64,
+    /// The shares of the connections and of both pools. The cache may borrow what is not in use.
+    pub(super) lendable: u64,
     /// How many stacks of connections fit into the address space, also those from other nodes.
     pub(crate) stacks: usize,
     /// The caches of the read connections that are not in use.
@@ -112,6 +116,8 @@ impl MemoryShares {
         buffers: BUFFERS_BYTES,
         cache: 16 * MIB,
         connections: usize::MAX,
+        connection_bytes: 0,
+        lendable: 0,
         stacks: usize::MAX,
         idle_readers: u64::MAX,
         job_bytes: 0,
@@ -162,12 +168,17 @@ impl MemoryShares {
         let cache = ((free - 4 * buffers) / 8).min(CACHE_BYTES_MAX);
         let rest = free - buffers - 2 * cache - connections * (each + job_bytes);
         let half = (rest - rest / 16) / 2;
+        // Malloc keeps the addresses of memory that clients have freed, so they cannot be lent.
+        let lendable =
+            if machine.address_bytes.is_some() { 0 } else { connections * each + 2 * half };
         Self {
             bytes,
             bytes_min,
             buffers,
             cache,
             connections: usize::try_from(connections).unwrap_or(usize::MAX),
+            connection_bytes: each,
+            lendable,
             stacks: usize::try_from(stacks).unwrap_or(usize::MAX),
             idle_readers: rest / 16,
             job_bytes,
@@ -294,6 +305,7 @@ mod tests {
             let shares = MemoryShares::of(&machine, BudgetOptions::default());
             let stacks = OWN_ADDRESS_BYTES + shares.connections as u64 * CONNECTION_ADDRESS_BYTES;
             assert!(shares.bytes + stacks <= limit, "{shares:?}");
+            assert_eq!(shares.lendable, 0);
         }
     }
 }

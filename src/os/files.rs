@@ -46,11 +46,12 @@ fn lock_part(file: &File, command: i32, kind: i32, part: Range<i32>) -> io::Resu
     if code == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Gives a part of a file its disk space, if the file system can do that.
-pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<()> {
+/// Gives a part of a file its disk space. Returns false if the file system cannot do that.
+pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<bool> {
     let flags = rustix::fs::FallocateFlags::empty();
     match file.call(|file| rustix::fs::fallocate(file, flags, part.start, part.end - part.start)) {
-        Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
+        Ok(()) => Ok(true),
+        Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

@@ -273,6 +273,32 @@ fn the_largest_value_can_be_read_in_every_form() {
     assert!(server.resident_peak() <= 48 << 20, "{}", server.resident_peak());
 }
 
+#[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
+fn the_cache_borrows_memory_and_large_requests_still_fit() {
+    let server = budgeted(64);
+    server.execute(&["CREATE TABLE t(a)", "CREATE TABLE counter(n, padding)"]);
+    let fill = "INSERT INTO counter SELECT 0, zeroblob(3000) FROM generate_series(1, 6000)";
+    server.execute(&[fill]);
+    let (value_bytes, mut rounds) = (figure(&server, "value_max_bytes") - 100, 0);
+    for _ in 0..3 {
+        eventually("the cache borrows memory", Duration::from_secs(60), || {
+            for part in 0..120 {
+                server.execute(&[&format!(
+                    "UPDATE counter SET n = n + 1 WHERE rowid % 120 = {part}"
+                )]);
+            }
+            rounds += 1;
+            (figure(&server, "lent_to_cache_bytes") > 0).then_some(())
+        });
+        assert!(server.post("/db/execute", &insert(value_bytes)).is_success());
+    }
+    let sql = "SELECT (SELECT sum(n) FROM counter), sum(length(a)) FROM t";
+    let found = server.post("/db/query", &json!([sql])).json();
+    assert_eq!(found["results"][0]["values"], json!([[6000 * rounds, 3 * value_bytes]]));
+    assert!(server.resident_peak() <= 64 << 20, "{}", server.resident_peak());
+}
+
 /// The first client never sends its body, and so keeps the place of the largest request.
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]

@@ -60,7 +60,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "fields", "node", "os", "restore", "backends", "tls",
         ],
     ),
-    ("http", &["os", "tls"]),
+    ("http", &["memory", "os", "tls"]),
     (
         "transport",
         &["command", "http", "memory", "os", "outbound", "raft", "stats", "storage", "tls"],

@@ -56,6 +56,7 @@ pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Valu
     let mut status = json!({
         "max_bytes": shares.bytes,
         "resident_bytes": resident_bytes,
+        "lent_to_cache_bytes": memory::spare().lent_bytes(),
         "body_max_bytes": requests.size_for_one() / BODY_COPIES,
         "schema_max_bytes": shares.schema_bytes_max(),
         "value_max_bytes": crate::db::connection::written_bytes_max(),

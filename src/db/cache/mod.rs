@@ -10,11 +10,13 @@
 //! |---|---|
 //! | `page_map` | finds a cached page by its number |
 //! | `slots` | where cached pages are kept: in memory, or beyond the budget in a temporary file |
+//! | `borrowed` | more memory for them, while clients do not need it |
 //! | `stored` | the pages in the main file and the WAL, as of one commit |
 //! | `pinned` | the versions that snapshots hold |
 //! | `write_costs` | measures the device, and groups a checkpoint's pages into bursts |
 //! | `file` | the VFS through which a read connection sees a version |
 
+mod borrowed;
 mod file;
 mod page_map;
 mod pinned;

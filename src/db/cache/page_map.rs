@@ -2,10 +2,13 @@
 //!
 //! Each read of a page asks here first, and mostly waits for memory. So a node holds its numbers
 //! and values itself. The persistent maps of libraries keep each entry behind pointers of its own.
+//!
+//! It is a radix tree with path compression. Neighbouring pages share a node, so the map of a busy
+//! table is small enough to stay in the processor's cache. Each node has at least two children.
 
 use std::sync::Arc;
 
-/// Bits of a number that each level takes, the lowest first. Wider nodes would be mostly empty.
+/// Bits of a number that each level takes, the highest first. Wider nodes would be mostly empty.
 const BITS: u32 = 4;
 const WIDTH: usize = 1 << BITS;
 
@@ -19,11 +22,28 @@ pub(in crate::db) struct PageMap<T> {
 enum TrieSlot<T> {
     Empty,
     Entry(u32, T),
-    Node(Arc<[Self; WIDTH]>),
+    /// All numbers below it agree with `number` in the bits above those that select a child.
+    Node {
+        number: u32,
+        shift: u8,
+        children: Arc<[Self; WIDTH]>,
+    },
 }
 
-const fn child_index(number: u32, level: u32) -> usize {
-    (number >> (level * BITS)) as usize % WIDTH
+const fn child_index(number: u32, shift: u8) -> usize {
+    (number >> shift) as usize % WIDTH
+}
+
+impl<T> TrieSlot<T> {
+    /// Moves this slot into a new node that also has a place for `number`, which differs from the
+    /// slot's `own` number.
+    fn split(&mut self, own: u32, number: u32) {
+        let shift = (own ^ number).ilog2() / BITS * BITS;
+        let shift = u8::try_from(shift).expect("it is below 32");
+        let mut children = [const { Self::Empty }; WIDTH];
+        std::mem::swap(&mut children[child_index(own, shift)], self);
+        *self = Self::Node { number, shift, children: Arc::new(children) };
+    }
 }
 
 impl<T> Default for PageMap<T> {
@@ -38,31 +58,31 @@ impl<T: Clone> PageMap<T> {
     }
 
     pub(in crate::db) fn get(&self, number: u32) -> Option<&T> {
-        let (mut slot, mut level) = (&self.root, 0);
+        let mut slot = &self.root;
         loop {
             match slot {
                 TrieSlot::Empty => return None,
                 TrieSlot::Entry(found, value) => return (*found == number).then_some(value),
-                TrieSlot::Node(slots) => {
-                    (slot, level) = (&slots[child_index(number, level)], level + 1);
+                TrieSlot::Node { shift, children, .. } => {
+                    slot = &children[child_index(number, *shift)];
                 }
             }
         }
     }
 
     pub(in crate::db) fn insert(&mut self, number: u32, value: T) {
-        let (mut slot, mut level) = (&mut self.root, 0);
+        let mut slot = &mut self.root;
         loop {
             match *slot {
-                TrieSlot::Node(ref mut slots) => {
-                    (slot, level) =
-                        (&mut Arc::make_mut(slots)[child_index(number, level)], level + 1);
+                TrieSlot::Node { number: own, shift, .. }
+                    if (own ^ number) >> shift >> BITS != 0 =>
+                {
+                    slot.split(own, number);
                 }
-                TrieSlot::Entry(other, _) if other != number => {
-                    let mut slots = [const { TrieSlot::Empty }; WIDTH];
-                    std::mem::swap(&mut slots[child_index(other, level)], slot);
-                    *slot = TrieSlot::Node(Arc::new(slots));
+                TrieSlot::Node { shift, ref mut children, .. } => {
+                    slot = &mut Arc::make_mut(children)[child_index(number, shift)];
                 }
+                TrieSlot::Entry(own, _) if own != number => slot.split(own, number),
                 TrieSlot::Empty | TrieSlot::Entry(..) => {
                     self.size += usize::from(matches!(slot, TrieSlot::Empty));
                     *slot = TrieSlot::Entry(number, value);
@@ -79,7 +99,7 @@ impl<T: Clone> PageMap<T> {
             match slot {
                 TrieSlot::Empty => {}
                 TrieSlot::Entry(number, value) => visit(*number, value),
-                TrieSlot::Node(slots) => left.extend(slots.iter()),
+                TrieSlot::Node { children, .. } => left.extend(children.iter()),
             }
         }
     }

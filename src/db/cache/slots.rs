@@ -1,4 +1,4 @@
-//! Keeps the cache's pages in memory, and those beyond its share of the budget in a temporary file.
+//! Keeps the cache's pages: in its own memory, then in borrowed memory, then in a temporary file.
 //!
 //! The file's slots are reused, so they mostly stay in the kernel's cache and spare the device. On
 //! a slow device they are used in runs, because scattered writes of them would hold up the log.
@@ -11,14 +11,20 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
+use super::borrowed::{BorrowedPages, CHUNK_BYTES};
 use crate::db::files::checksum;
 use crate::db::files::mapping::{Mapping, PADDING_BYTES};
+use crate::memory::{self, SpareMemory};
 use crate::os;
 use crate::os::fs::File;
 use crate::stats::{self, Stat};
 use crate::storage::{durable, pacing};
+
+/// An attempt to borrow memory creates a file and trims the heap. After a failure, for example on a
+/// file system without `fallocate`, this many pages pass before the next attempt.
+const PAGES_AFTER_FAILED_LOAN: usize = 16_384;
 
 /// The memory that a page takes in a map, wherever its content is.
 const ENTRY_BYTES: usize = 192;
@@ -45,6 +51,11 @@ pub(in crate::db) struct PageSlots {
     page_bytes: usize,
     memory_bytes_max: usize,
     memory: Mutex<SlotPool<Mapping>>,
+    spare: Arc<SpareMemory>,
+    /// It exists while one of its pages does.
+    borrowed: Mutex<Weak<BorrowedPages>>,
+    /// How many more pages do without a loan, because the last attempt failed.
+    pages_until_loan: AtomicUsize,
     spill: Mutex<SlotPool<File>>,
 }
 
@@ -123,6 +134,8 @@ pub(in crate::db) struct CachedPage {
 enum PageStorage {
     /// The slot.
     Memory(Arc<Mapping>, u32),
+    /// The slot.
+    Borrowed(Arc<BorrowedPages>, u32),
     /// The slot, and the page's checksum.
     File(Arc<File>, u32, u32),
 }
@@ -130,7 +143,22 @@ enum PageStorage {
 impl PageSlots {
     pub(in crate::db) fn new(folder: &Path, page_bytes: usize, memory_bytes_max: usize) -> Self {
         let (memory, spill) = (Mutex::new(SlotPool::EMPTY), Mutex::new(SlotPool::EMPTY));
-        Self { folder: folder.to_owned(), page_bytes, memory_bytes_max, memory, spill }
+        let (spare, borrowed) = (Arc::clone(memory::spare()), Mutex::default());
+        Self {
+            folder: folder.to_owned(),
+            page_bytes,
+            memory_bytes_max,
+            memory,
+            spare,
+            borrowed,
+            pages_until_loan: AtomicUsize::new(0),
+            spill,
+        }
+    }
+
+    #[cfg(test)]
+    pub(in crate::db) fn borrowing_from(self, spare: &Arc<SpareMemory>) -> Self {
+        Self { spare: Arc::clone(spare), ..self }
     }
 
     /// How many pages fit for certain, if no old read holds any.
@@ -143,21 +171,28 @@ impl PageSlots {
         (self.memory_bytes_max / 8 * 7).min(ENTRIES_BYTES_MAX)
     }
 
-    /// Bytes of the pages in the temporary file.
+    /// Bytes of the pages in the temporary file, and of the space reserved for borrowed memory.
     pub(in crate::db) fn disk_bytes(&self) -> u64 {
+        let reserved = self.borrowed().map_or(0, |borrowed| borrowed.disk_bytes());
         let spill = os::lock(&self.spill);
-        self.offset(spill.count) - (spill.free.len() * self.page_bytes) as u64
+        reserved + self.offset(spill.count) - (spill.free.len() * self.page_bytes) as u64
     }
 
     /// Sends the temporary file to the device. The checksums find what an error here has lost.
     pub(in crate::db) fn write_out(&self) {
         let file = os::lock(&self.spill).store.clone();
         drop(file.map(|file| pacing::write_in_pieces(&file)));
+        self.borrowed().inspect(|borrowed| borrowed.write_out());
     }
 
     /// Stores a page. Returns `None` if there is no space for it.
     pub(in crate::db) fn store(self: &Arc<Self>, bytes: &[u8]) -> Option<CachedPage> {
-        let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire));
+        self.store_in_memory(bytes).or_else(|| self.store_in_file(bytes))
+    }
+
+    /// Like `store`, but returns `None` instead of writing to the disk.
+    pub(in crate::db) fn store_in_memory(self: &Arc<Self>, bytes: &[u8]) -> Option<CachedPage> {
+        let left = self.bytes_left();
         if left >= self.entries_bytes() + self.slot_bytes() + ENTRY_BYTES
             && let Some((mapping, slot)) = self.take_in_memory()
         {
@@ -171,9 +206,53 @@ impl PageSlots {
         if left < ENTRY_BYTES {
             return None;
         }
+        let (borrowed, slot) = match self.borrowed() {
+            Some(borrowed) => borrowed.store(bytes).map(|slot| (borrowed, slot)),
+            None => self.borrow_for(bytes),
+        }?;
+        Some(self.page(PageStorage::Borrowed(borrowed, slot)))
+    }
+
+    fn store_in_file(self: &Arc<Self>, bytes: &[u8]) -> Option<CachedPage> {
+        if self.bytes_left() < ENTRY_BYTES {
+            return None;
+        }
         let (file, slot) = self.take_in_file()?;
         let page = self.page(PageStorage::File(Arc::clone(&file), slot, checksum::sum(bytes)));
         file.write_all_at(bytes, self.offset(slot)).ok().map(|()| page)
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire))
+    }
+
+    fn borrowed(&self) -> Option<Arc<BorrowedPages>> {
+        os::lock(&self.borrowed).upgrade()
+    }
+
+    /// Begins a loan, and stores its first page.
+    fn borrow_for(&self, bytes: &[u8]) -> Option<(Arc<BorrowedPages>, u32)> {
+        let count_down = |pages: usize| pages.checked_sub(1);
+        if self
+            .pages_until_loan
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down)
+            .is_ok()
+        {
+            return None;
+        }
+        let create = |loan| {
+            self.pages_until_loan.store(PAGES_AFTER_FAILED_LOAN, Ordering::Relaxed);
+            Some(BorrowedPages::new(self.create_file()?, self.page_bytes, loan))
+        };
+        let borrowed = self.spare.lend(CHUNK_BYTES as u64, create)?;
+        let slot = borrowed.store(bytes)?;
+        self.pages_until_loan.store(0, Ordering::Relaxed);
+        *os::lock(&self.borrowed) = Arc::downgrade(&borrowed);
+        Some((borrowed, slot))
+    }
+
+    fn create_file(&self) -> Option<File> {
+        durable::unnamed(&self.folder.join("cache")).ok()
     }
 
     fn page(self: &Arc<Self>, content: PageStorage) -> CachedPage {
@@ -195,7 +274,7 @@ impl PageSlots {
         let mut spill = os::lock(&self.spill);
         let length = spill.length;
         let wanted = if pacing::is_slow() { spill.next_in_run() } else { None };
-        let taken = spill.take(wanted, || durable::unnamed(&self.folder.join("cache")).ok());
+        let taken = spill.take(wanted, || self.create_file());
         let written = if pacing::is_slow() { 1 } else { spill.length - length };
         stats::add(Stat::WrittenTemporary, self.offset(written));
         taken
@@ -237,18 +316,31 @@ impl CachedPage {
                 into.copy_from_slice(self.bytes().expect("it is in memory"));
                 Ok(())
             }
+            PageStorage::Borrowed(borrowed, slot) => borrowed.read(*slot, into),
             PageStorage::File(file, slot, sum) => {
-                file.read_exact_at(into, self.slots.offset(*slot))?;
-                // The writer exits if this lasts, and the next start takes the page from the log.
-                if checksum::sum(into) != *sum {
-                    return Err(io::Error::other(
-                        "a page in the cache's temporary file has changed",
-                    ));
-                }
-                Ok(())
+                read_checked(file, self.slots.offset(*slot), *sum, into)
             }
         }
     }
+
+    /// Whether reading it needs no system call.
+    pub(in crate::db) fn is_in_memory(&self) -> bool {
+        match &self.content {
+            PageStorage::Memory(..) => true,
+            PageStorage::Borrowed(borrowed, _) => borrowed.is_in_memory(),
+            PageStorage::File(..) => false,
+        }
+    }
+}
+
+/// Reads a page of a temporary file, and fails unless it has the checksum `sum`.
+pub(super) fn read_checked(file: &File, offset: u64, sum: u32, into: &mut [u8]) -> io::Result<()> {
+    file.read_exact_at(into, offset)?;
+    // The writer exits if this lasts, and the next start takes the page from the log.
+    if checksum::sum(into) != sum {
+        return Err(io::Error::other("a page in the cache's temporary file has changed"));
+    }
+    Ok(())
 }
 
 impl Drop for CachedPage {
@@ -261,6 +353,7 @@ impl Drop for CachedPage {
                     |count| unsafe { mapping.release_from(count as usize * slots.slot_bytes()) };
                 os::lock(&slots.memory).release(*slot, slots.page_bytes, cut);
             }
+            PageStorage::Borrowed(borrowed, slot) => borrowed.free(*slot),
             PageStorage::File(file, slot, _) => {
                 // If this fails, the file only stays larger.
                 let cut = |count| drop(file.set_len(slots.offset(count)));

@@ -75,6 +75,18 @@ impl Mapping {
         self.start.as_ptr().wrapping_add(offset)
     }
 
+    /// All bytes of a mapping whose users do not take addresses from [`Self::at`].
+    pub(in crate::db) fn bytes(&self) -> &[u8] {
+        // SAFETY: the mapping is initialised. Whoever writes through a raw pointer must exclude
+        // this borrow.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.bytes) }
+    }
+
+    pub(in crate::db) fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as above, and the borrow is exclusive.
+        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.bytes) }
+    }
+
     /// Notes the first use of a slot, in a mapping that is filled from its start. The kernel needs
     /// up to milliseconds to clear a huge page, so another thread asks for the next ones.
     pub(in crate::db) fn note_grown(self: &Arc<Self>, offset: usize, slot_bytes: usize) {

@@ -59,6 +59,11 @@ static RECURSIVE_TRIGGERS: AtomicBool = AtomicBool::new(false);
 /// Page cache of the write connection in KiB: one large transaction spills beyond it.
 pub(in crate::db) const WRITER_CACHE_KIB: u32 = 4_096;
 
+/// Page cache of the write connection in KiB while it runs a group of small requests. These rarely
+/// need the same page twice, so a cache that fits the processor's cache is faster than a large one.
+/// A miss only copies a page from memory.
+const GROUP_CACHE_KIB: u16 = 1_000;
+
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;
 
@@ -137,6 +142,12 @@ pub(in crate::db) struct WriteConnection {
 }
 
 impl WriteConnection {
+    /// Sizes the page cache for a group of small requests, or for anything else.
+    pub(in crate::db) fn size_cache(&self, is_for_group: bool) {
+        let shrinks = is_for_group && u32::from(GROUP_CACHE_KIB) < cache_kib(WRITER_CACHE_KIB);
+        raw::limit_cache(&self.connection, shrinks.then_some(GROUP_CACHE_KIB));
+    }
+
     /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and
     /// builds an index a third faster if that fits the processor's cache.
     pub(in crate::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {

@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
+use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
 use std::ptr::null_mut;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use rusqlite::ffi;
 
+use super::recycled_blocks::RecycledBlocks;
 use crate::memory;
 
 /// What SQLite and malloc add to each allocation.
@@ -34,6 +36,11 @@ static IS_BUDGETED: AtomicBool = AtomicBool::new(false);
 /// The most pages in one cache.
 static CACHE_PAGES_MAX: AtomicI32 = AtomicI32::new(c_int::MAX);
 
+thread_local! {
+    /// Set during [`recycling_blocks`].
+    static RECYCLED: RefCell<Option<RecycledBlocks>> = const { RefCell::new(None) };
+}
+
 // SAFETY: the loader calls each function of this section once, before any thread can reach SQLite.
 #[used]
 #[unsafe(link_section = ".init_array")]
@@ -53,6 +60,24 @@ unsafe extern "C" fn configure() {
 pub(crate) fn draw_from_budget() -> Option<()> {
     IS_BUDGETED.store(true, Ordering::Relaxed);
     DEFAULT_ALLOCATOR.get().map(drop)
+}
+
+/// Runs `work`, during which SQLite reuses the blocks that it frees on this thread.
+pub(crate) fn recycling_blocks(work: impl FnOnce()) {
+    RECYCLED.set(Some(RecycledBlocks::default()));
+    work();
+    for block in RECYCLED.take().into_iter().flat_map(RecycledBlocks::into_blocks) {
+        // SAFETY: SQLite has given up the block, and it has not been freed yet.
+        unsafe { (plain().free)(block) };
+    }
+}
+
+/// Runs `work` if this thread recycles blocks of this size.
+fn with_recycled<T>(bytes: c_int, work: impl FnOnce(&mut RecycledBlocks) -> T) -> Option<T> {
+    if !RecycledBlocks::accepts(bytes) {
+        return None;
+    }
+    RECYCLED.try_with(|recycled| recycled.borrow_mut().as_mut().map(work)).ok().flatten()
 }
 
 /// Limits every later page cache to `pages`. That of a temporary table has no pragma, and two of the
@@ -130,17 +155,22 @@ fn refund(bytes: usize) {
 }
 
 unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
+    if !charge(cost(bytes)) {
+        return null_mut();
+    }
+    let recycled = with_recycled(bytes, |recycled| recycled.take(bytes)).flatten();
     // SAFETY: SQLite calls this as it would call its own function. So it is in the two below.
-    if charge(cost(bytes)) { unsafe { (plain().allocate)(bytes) } } else { null_mut() }
+    recycled.unwrap_or_else(|| unsafe { (plain().allocate)(bytes) })
 }
 
 unsafe extern "C" fn free(block: *mut c_void) {
-    // SAFETY: see `allocate`. The block's size is read before it is freed.
-    let bytes = unsafe {
-        let bytes = (plain().size)(block);
-        (plain().free)(block);
-        bytes
-    };
+    // SAFETY: see `allocate`.
+    let bytes = unsafe { (plain().size)(block) };
+    // SAFETY: SQLite has given up each of these blocks, and each is freed once.
+    let free = |block| unsafe { (plain().free)(block) };
+    if with_recycled(bytes, |recycled| recycled.keep(bytes, block, free)).is_none() {
+        free(block);
+    }
     refund(cost(bytes));
 }
 

@@ -27,6 +27,7 @@ pub mod outcome;
 pub(crate) mod query_log;
 pub(super) mod random;
 pub(super) mod raw;
+mod recycled_blocks;
 mod regexp;
 pub(super) mod row_spool;
 pub(super) mod rows;

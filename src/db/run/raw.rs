@@ -48,6 +48,16 @@ pub(in crate::db) fn set_changes(connection: &Connection, count: u64) {
     unsafe { quorlite_set_changes(connection.handle(), count) }
 }
 
+/// Lowers the limit of the page cache, or with `None` restores the limit of `PRAGMA cache_size`.
+pub(super) fn limit_cache(connection: &Connection, kib: Option<u16>) {
+    unsafe extern "C" {
+        /// It is in `scripts/sqlite.c`.
+        fn quorlite_limit_cache(handle: *mut ffi::sqlite3, kib: c_int);
+    }
+    // SAFETY: as above.
+    unsafe { quorlite_limit_cache(connection.handle(), kib.unwrap_or(0).into()) }
+}
+
 /// Converts a real with the rounding of SQLite's parser. Returns `None` for a very long one.
 pub(super) fn read_real(number: &[u8]) -> Option<f64> {
     /// Dumps write at most half as many.

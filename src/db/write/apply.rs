@@ -234,6 +234,13 @@ impl Applier {
             || self.writer.counters.total(&self.writer.connection) >= BULK_ROWS
     }
 
+    /// Protects the pages that are written so far from a later `forget_written`.
+    pub(super) fn keep_written(&self) {
+        if let WriteDestination::Draft(files, _) = &self.destination {
+            os::lock(&files.draft).keep();
+        }
+    }
+
     /// A rollback of a whole request leaves its data in free pages, which must not reach its entry.
     pub(super) fn forget_written(&self) {
         if let WriteDestination::Draft(files, _) = &self.destination {
@@ -345,9 +352,7 @@ impl Applier {
         let sql = "DELETE FROM sqlite_dbpage WHERE 0";
         let reset = self.as_trusted(|connection| connection.prepare_cached(sql)?.execute([]));
         // With `auto_vacuum`, that commit may move pages. They stay moved if the request fails.
-        if let WriteDestination::Draft(files, _) = &self.destination {
-            os::lock(&files.draft).keep();
-        }
+        self.keep_written();
         reset.map(drop).map_err(|error| Fault::of(&error))
     }
 

@@ -167,8 +167,8 @@ impl BaseDatabase {
         }
         let (mut changed, mut has_new_schema) = (Vec::new(), false);
         let mut page = vec![0; page_bytes];
-        let mut keep = |number, page: CachedPage| {
-            changed.push((number, Arc::new(page)));
+        let mut keep = |number, page: Arc<CachedPage>| {
+            changed.push((number, page));
             if changed.len().is_multiple_of(PAGES_BETWEEN_SAVES) {
                 meanwhile::run();
             }
@@ -187,7 +187,7 @@ impl BaseDatabase {
             // The files must get every new page, also one that holds only zeros.
             let gap = last + 1..next.unwrap_or(pages.saturating_add(1));
             for number in gap.filter(|number| *number as usize != unused) {
-                keep(number, self.slots.store(&vec![0; page_bytes])?)?;
+                keep(number, Arc::new(self.slots.store(&vec![0; page_bytes])?))?;
             }
             let Some(number) = next else { break };
             last = last.max(number);
@@ -209,7 +209,7 @@ impl BaseDatabase {
                     return None;
                 }
             }
-            keep(number, self.slots.store(&page)?)?;
+            keep(number, Arc::new(self.slots.store(&page)?))?;
         }
         // Only a flush shrinks the files, and there is none without a page.
         let can_flush = pages == version.pages || !changed.is_empty();

@@ -226,15 +226,15 @@ impl<R: BufRead> ChangeDecoder<R> {
 
     /// Passes over those changes. The chain is wrong afterwards.
     pub(in crate::db) fn skip(&mut self) -> io::Result<()> {
-        for _ in 0..read_number(&mut self.from)? {
-            read_number(&mut self.from)?;
-            let mut left = usize::try_from(read_number(&mut self.from)?).unwrap_or(usize::MAX);
-            while let count @ 1.. = self.from.fill_buf()?.len().min(left) {
-                self.from.consume(count);
-                left -= count;
-            }
+        let buffered = self.from.fill_buf()?;
+        let mut rest = buffered;
+        // Reading from a slice is much faster, and the buffer usually holds the whole page.
+        if skip_runs(&mut rest).is_ok() {
+            let count = buffered.len() - rest.len();
+            self.from.consume(count);
+            return Ok(());
         }
-        Ok(())
+        skip_runs(&mut self.from)
     }
 
     /// Passes over the changes of a page whose checksums are known.
@@ -291,6 +291,23 @@ impl<R: BufRead> ChangeDecoder<R> {
     pub(in crate::db) fn chain(&self) -> ChainChecksum {
         self.chain
     }
+}
+
+/// Passes over the changes of one page.
+fn skip_runs(from: &mut impl BufRead) -> io::Result<()> {
+    for _ in 0..read_number(from)? {
+        read_number(from)?;
+        let mut left = usize::try_from(read_number(from)?).unwrap_or(usize::MAX);
+        while left > 0 {
+            let count = from.fill_buf()?.len().min(left);
+            if count == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            from.consume(count);
+            left -= count;
+        }
+    }
+    Ok(())
 }
 
 fn bad(what: &str) -> io::Error {

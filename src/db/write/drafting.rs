@@ -186,6 +186,7 @@ impl StateMachine {
         isolates_bulk: bool,
         pause: PauseHook<'_>,
     ) -> Result<(Vec<Drafted>, Vec<CallResult>), Fault> {
+        self.begin_requests()?;
         // The earlier calls of an open transaction had jobs of their own.
         let owed = os::lock(&self.drafting()?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
@@ -213,6 +214,12 @@ impl StateMachine {
             }
         }
         Ok((vec![self.drafted(kept, DraftPart::All)?], called))
+    }
+
+    fn begin_requests(&mut self) -> Result<(), Fault> {
+        let slots = self.slots_for_draft().map(Arc::downgrade).unwrap_or_default();
+        os::lock(&self.drafting()?.draft).begin_requests(slots);
+        Ok(())
     }
 
     /// Runs `work` in the draft. A fault discards the draft, because the partial changes of the
@@ -245,6 +252,7 @@ impl StateMachine {
         let job = MemoryJob::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
         self.within_budget(job, |machine| {
             machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
+            machine.begin_requests()?;
             let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
             let outcome = machine.in_draft(pause, |it| it.apply_script(stamp, &mut file))?;
             let foreign_keys = machine.drafting()?.applier.foreign_keys;

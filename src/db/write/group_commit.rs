@@ -53,8 +53,13 @@ impl Applier {
                     DraftRequest::Call(stamp, call, _) => self.call(call, stamp),
                 };
             }
+            // A replay cannot forget spilled pages after a rollback, so it keeps the large cache.
+            self.writer.size_cache(!self.writer.authorizer.is_legacy());
             let run = || self.run_group(&requests[..count]);
-            match query_log::attempt(run, |it| matches!(it, Ok(GroupOutcome::Committed(_))))? {
+            let outcome =
+                query_log::attempt(run, |run| matches!(run, Ok(GroupOutcome::Committed(_))));
+            self.writer.size_cache(false);
+            match outcome? {
                 GroupOutcome::Committed(committed) => return Ok(committed),
                 GroupOutcome::Refused(positions) => runs_alone[positions].fill(true),
             }
@@ -98,12 +103,14 @@ impl Applier {
         }
         let counts = self.counts.get();
         self.begin()?;
+        self.keep_written();
         let ended = match self.share(requests) {
             Ok(done @ GroupOutcome::Committed(_)) if self.commit().is_ok() => return Ok(done),
             Ok(GroupOutcome::Committed(_)) => Ok(GroupOutcome::Refused(0..requests.len())),
             other => other,
         };
         self.rollback()?;
+        self.forget_written();
         self.counts.set(counts);
         // The attempt has changed nothing, so other connections have nothing to learn.
         self.writer.authorizer.analyzed.take();

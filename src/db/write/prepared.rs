@@ -13,7 +13,7 @@ use crate::db::past::packing;
 use crate::memory;
 
 /// A larger entry is a bulk change, which usually goes straight to the WAL.
-const ENTRY_BYTES_MAX: usize = 2 << 20;
+pub(super) const ENTRY_BYTES_MAX: usize = 2 << 20;
 
 /// The memory for an entry's old forms. Ordinary writes need a tenth of it.
 const PACKED_BYTES_MAX: usize = 512 << 10;
@@ -31,7 +31,7 @@ pub(in crate::db) struct PreparedPages {
 
 pub(super) struct PreparedPage {
     number: u32,
-    pub(super) page: CachedPage,
+    pub(super) page: Arc<CachedPage>,
     /// What it adds to the chain.
     pub(super) sums: u64,
     packed: Range<usize>,
@@ -53,13 +53,23 @@ impl PreparedPages {
         self.pages.len()
     }
 
-    /// Page 1 is left out, because applying looks at both of its forms.
-    pub(super) fn add(&mut self, number: u32, before: &[u8], after: &[u8], sums: u64) {
+    /// Adds a changed page. `shared` is its new form, if the cache's memory has that already. Page 1
+    /// is left out, because applying looks at both of its forms.
+    pub(super) fn add(
+        &mut self,
+        number: u32,
+        (before, after): (&[u8], &[u8]),
+        shared: Option<&Arc<CachedPage>>,
+        sums: u64,
+    ) {
         let start = self.packed.len();
         if number == 1 || start > memory::scaled(PACKED_BYTES_MAX) {
             return;
         }
-        let Some(page) = self.slots.as_ref().and_then(|slots| slots.store(after)) else { return };
+        let Some(slots) = &self.slots else { return };
+        let Some(page) = shared.cloned().or_else(|| slots.store(after).map(Arc::new)) else {
+            return;
+        };
         packing::pack(before, after, &mut self.packed);
         self.pages.push_back(PreparedPage { number, page, sums, packed: start..self.packed.len() });
     }

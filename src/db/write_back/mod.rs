@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use self::pace::{PAUSE_MAX, Pace, SliceBudget};
-use super::cache::WriteCosts;
+use super::cache::{PageSlots, WriteCosts};
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
 use super::files::mark::Standing;
 use super::run::fault::Fault;
@@ -121,13 +121,16 @@ impl StateMachine {
         self.base.cache.version().cached() > self.checkpoint_pages()
     }
 
+    /// The cache's storage, if a draft may put pages there.
+    pub(super) fn slots_for_draft(&self) -> Option<&Arc<PageSlots>> {
+        (self.write_back.bytes_max >= PREPARED_FROM_BYTES).then_some(&self.base.slots)
+    }
+
     /// Returns the place for the pages of the draft's next entry.
     pub(super) fn prepare_pages(&self) -> PreparedPages {
-        if self.write_back.bytes_max < PREPARED_FROM_BYTES {
-            return PreparedPages::default();
-        }
+        let Some(slots) = self.slots_for_draft() else { return PreparedPages::default() };
         let room = (2 * self.cached_pages_due()).saturating_sub(self.base.cache.version().cached());
-        PreparedPages::new(&self.base.slots, room)
+        PreparedPages::new(slots, room)
     }
 
     /// Applies the first steps to the cache, and returns how many. It consumes none of their

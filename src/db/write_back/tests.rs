@@ -252,6 +252,26 @@ fn reads_and_files_agree_with_plain_sqlite_in_more_seeds() {
 }
 
 #[test]
+fn pages_in_borrowed_memory_survive_its_return() {
+    let (folder, spare) = (tempfile::tempdir().unwrap(), crate::memory::SpareMemory::new(1 << 20));
+    let mut world = World::new(folder.path(), 64 << 20);
+    // Of 8 MiB, only one is for pages, so the rest goes to the loan and then to the file.
+    let slots = PageSlots::new(folder.path(), world.machine.base.page_bytes(), 8 << 20);
+    world.machine.base.slots = Arc::new(slots.borrowing_from(&spare));
+    world.run("UPDATE t SET a = a + 1, b = replace(b, 'x', 'y')");
+    let (old_read, old_content) = (world.machine.readers.connect(), world.expected());
+    old_read.execute_batch("PRAGMA cache_size=0; BEGIN; SELECT 1 FROM t LIMIT 1").unwrap();
+    world.run("UPDATE t SET a = a + 2, b = replace(b, 'y', 'z') WHERE id % 8 = 0");
+    assert!(spare.lent_bytes() > 0);
+    spare.claim(1 << 20).unwrap();
+    assert_eq!((spare.lent_bytes(), content(&old_read)), (0, old_content));
+    world.run("UPDATE t SET a = a + 3, b = b || 'x' WHERE id % 3 = 0");
+    assert_eq!(content(&world.machine.readers.connect()), world.expected());
+    drop(old_read);
+    assert_main_file_is_complete(&mut world, 0);
+}
+
+#[test]
 fn a_page_that_many_entries_change_is_written_once() {
     let folder = tempfile::tempdir().unwrap();
     let mut world = World::new(folder.path(), 64 << 20);

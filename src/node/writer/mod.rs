@@ -68,7 +68,7 @@ use super::settings::{BoxSettings, Settings};
 use super::shared::SharedState;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
-use crate::db::stopped;
+use crate::db::{heap, stopped};
 use crate::os;
 use crate::raft::{Index, Term};
 use crate::storage::lock::DirectoryLock;
@@ -196,7 +196,7 @@ impl Writer {
             }
         });
         self.begin();
-        while !self.turn(self.idle_max()) {}
+        heap::recycling_blocks(|| while !self.turn(self.idle_max()) {});
         self.apply_committed();
         self.last_checkpoint();
         self.machine.save_sums();

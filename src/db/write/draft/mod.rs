@@ -7,21 +7,28 @@
 //! SQL thus runs some entries ahead of the log, while readers see only committed data. If an entry
 //! is lost, the draft is dropped and a new one starts from the database.
 
+mod checked_reads;
+mod encoding;
 mod file;
+mod overlay_store;
 mod paged_file;
 mod scratch;
 mod virtual_file;
 
+use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
+use std::sync::Weak;
 
+use self::checked_reads::CheckedReads;
+use self::overlay_store::{OverlayStore, PageContent};
 use self::paged_file::JOURNAL_BYTES;
 use super::changes::{ChainChecksum, ChangeEncoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use super::prepared::PreparedPages;
-use crate::db::cache::ReadPurpose::{self, Change};
-use crate::db::cache::{CacheVersion, WriteBackCache};
+use crate::db::cache::ReadPurpose::{self, Lookup};
+use crate::db::cache::{PageSlots, WriteBackCache};
 use crate::db::files::header::WAL_BYTES;
 use crate::{memory, os};
 
@@ -31,7 +38,7 @@ pub(in crate::db) use paged_file::PagedFile;
 pub(crate) use scratch::SpooledFile;
 pub(crate) use scratch::counting_spills;
 
-/// Already applied pages kept in the overlay, because later requests often change them again.
+/// Already applied pages kept in the scratch file, because later requests often change them again.
 /// They must fit into its memory with a batch, so a small budget keeps fewer.
 const APPLIED_VERSIONS_MAX: usize = 256;
 
@@ -51,10 +58,8 @@ const PAGE_SIZE_AT: u64 = 16;
 const PROVISIONAL_VERSIONS: u64 = 1 << 52;
 
 /// A page stored in the overlay.
-#[derive(Clone, Copy)]
 struct OverlayPage {
-    /// Offset in the scratch file, in pages.
-    slot: u64,
+    content: PageContent,
     /// The batch that wrote it.
     batch: u64,
 }
@@ -108,10 +113,8 @@ pub(in crate::db) struct Draft {
     kept: BatchPrefix,
     /// Pages written since the last `keep`, each with its previous version.
     written: BTreeMap<u32, Option<OverlayPage>>,
-    bytes: SpooledFile,
-    /// Unused slots in `bytes`. `slots` is the total number of slots.
-    free: Vec<u64>,
-    slots: u64,
+    store: OverlayStore,
+    checked_reads: RefCell<CheckedReads>,
     /// Applied pages are evicted when `versions` grows beyond this.
     versions_max: usize,
     /// Number of the current batch. `first_unapplied` is the number of the first unapplied batch.
@@ -148,9 +151,8 @@ impl Draft {
             versions: BTreeMap::new(),
             kept: BatchPrefix::nothing(pages),
             written: BTreeMap::new(),
-            bytes: SpooledFile::for_draft(folder),
-            free: Vec::new(),
-            slots: 0,
+            store: OverlayStore::new(folder, page_bytes),
+            checked_reads: RefCell::default(),
             versions_max: memory::scaled(APPLIED_VERSIONS_MAX),
             batch: 0,
             first_unapplied: 0,
@@ -160,11 +162,24 @@ impl Draft {
         }
     }
 
+    /// Comes before requests run. Their pages may go to `cache_slots`.
+    pub(super) fn begin_requests(&mut self, cache_slots: Weak<PageSlots>) {
+        self.store.cache_slots = cache_slots;
+        self.checked_reads.get_mut().clear();
+    }
+
+    /// Frees the storage of a version that nothing refers to any more.
+    fn release(&mut self, version: Option<OverlayPage>) {
+        if let Some(OverlayPage { content, .. }) = version {
+            self.store.release(&content);
+        }
+    }
+
     /// Adds the latest writes to the kept part of the batch.
     pub(super) fn keep(&mut self) {
         for (number, old) in std::mem::take(&mut self.written) {
             match self.kept.written.entry(number) {
-                Entry::Occupied(_) => self.free.extend(old.map(|version| version.slot)),
+                Entry::Occupied(_) => self.release(old),
                 Entry::Vacant(first) => drop(first.insert(old)),
             }
         }
@@ -176,7 +191,7 @@ impl Draft {
     pub(super) fn forget_written(&mut self) {
         for (number, old) in std::mem::take(&mut self.written) {
             let new = self.versions.remove(&number);
-            self.free.extend(new.map(|version| version.slot));
+            self.release(new);
             self.versions.extend(old.map(|version| (number, version)));
         }
     }
@@ -209,33 +224,18 @@ impl Draft {
         let bytes = written.len().saturating_mul(self.page_bytes).min(BUFFER_BYTES_MAX);
         let into = BufWriter::with_capacity(bytes, into);
         let mut encoder = ChangeEncoder::new(into, from, (self.page_bytes, pages), nonce)?;
-        let (mut before, mut after) = (vec![0; self.page_bytes], vec![0; self.page_bytes]);
         // Pages that were truncated and then regrown are zero unless they were written.
         for number in pages_min + 1..=pages {
             written.entry(number).or_insert(None);
         }
-        let (shared_before, base) = (self.shared_before(), self.base.version());
-        let mut frames = 0;
         let waiting = self.ahead.iter().map(|pending| pending.prepared.count()).sum();
         prepared.expect(written.len(), self.page_bytes, waiting);
-        for (number, old) in written.range(..=pages) {
-            // The entry will patch the database's page, so damage there must fail it before the
-            // log.
-            let old = old.filter(|version| version.batch >= self.first_unapplied);
-            let before = self.to_encode(&base, *number, old, shared_before, &mut before)?;
-            let overwritten = self.written.get(number).copied();
-            let new = overwritten.unwrap_or_else(|| self.versions.get(number).copied());
-            let after =
-                self.to_encode(&base, *number, new, shared_before.min(pages_min), &mut after)?;
-            let is_changed = encoder.page(*number, before, after)?;
-            if is_changed {
-                prepared.add(*number, before, after, encoder.sums);
-            }
-            frames += u64::from(is_changed || *number > pages_min);
-        }
+        let prefix = BatchPrefix { written, pages, pages_min };
+        let frames = self.encode(&prefix, &mut encoder, &mut prepared)?;
+        self.checked_reads.get_mut().clear();
         let (mut into, to, has_changes) = encoder.finish()?;
         into.flush()?;
-        self.free.extend(written.into_values().flatten().map(|version| version.slot));
+        prefix.written.into_values().for_each(|old| self.release(old));
         let step = ChainStep { from, to };
         self.ahead.push_back(PendingBatch { step, pages, pages_min, frames, prepared });
         self.batch += 1;
@@ -295,16 +295,19 @@ impl Draft {
         self.base_pages = pending.pages;
         self.first_unapplied += 1;
         // A rollback leaves few versions in a large file, so the file's size counts too.
-        if self.is_evicted || self.versions.len() > self.versions_max || self.bytes.is_spilled() {
-            let first_unapplied = self.first_unapplied;
-            let free = &mut self.free;
-            self.versions.retain(|_, version| {
-                let is_needed = version.batch >= first_unapplied;
-                if !is_needed {
-                    free.push(version.slot);
-                }
-                is_needed
-            });
+        let is_spilled = self.store.scratch.is_spilled();
+        let has_surplus = self.is_evicted || self.versions.len() > self.versions_max || is_spilled;
+        let (first_unapplied, store) = (self.first_unapplied, &mut self.store);
+        self.versions.retain(|_, version| {
+            // A shared page must not keep the cache from freeing its memory.
+            let is_shared = matches!(version.content, PageContent::Shared(_));
+            let is_kept = version.batch >= first_unapplied || !(has_surplus || is_shared);
+            if !is_kept {
+                store.release(&version.content);
+            }
+            is_kept
+        });
+        if has_surplus {
             // Slack makes evictions rarer, but the overlay of a small budget would spill.
             let slack = if memory::shares().is_small() { 0 } else { 2 * self.versions.len() };
             self.versions_max = memory::scaled(APPLIED_VERSIONS_MAX) + slack;
@@ -318,9 +321,8 @@ impl Draft {
     /// Frees the overlay between two batches. The database has the pages once it has caught up.
     pub(super) fn evict(&mut self) {
         self.is_evicted = !self.is_caught_up() && (self.is_evicted || !self.versions.is_empty());
-        (self.versions, self.slots, self.free) = (BTreeMap::new(), 0, Vec::new());
-        // Truncating to zero only closes the file, so it cannot fail.
-        drop(self.bytes.truncate(0));
+        self.versions = BTreeMap::new();
+        self.store.clear();
     }
 
     pub(super) fn is_evicted(&self) -> bool {
@@ -350,7 +352,7 @@ impl Draft {
 
     /// Disk space in bytes that dropping the draft would free.
     pub(super) fn disk_bytes(&self) -> u64 {
-        self.bytes.disk_bytes()
+        self.store.scratch.disk_bytes()
     }
 
     /// Whether all finished batches have been applied to the database.
@@ -378,44 +380,29 @@ impl Draft {
         self.shared_before().min(self.kept.pages_min).min(self.pages_min)
     }
 
-    /// Returns a page as entries see it. Only one that is not in memory like that goes to `buffer`.
-    fn to_encode<'p>(
-        &'p self,
-        base: &'p CacheVersion,
-        number: u32,
-        version: Option<OverlayPage>,
-        shared: u32,
-        buffer: &'p mut [u8],
-    ) -> io::Result<&'p [u8]> {
-        let in_place = match version {
-            _ if number == 1 => None,
-            Some(it) => self.bytes.borrow_at(self.page_bytes, it.slot * self.page_bytes as u64),
-            None if number <= shared.min(base.pages) => {
-                base.changed(number).and_then(|it| it.bytes())
-            }
-            None => None,
-        };
-        if let Some(page) = in_place {
-            return Ok(page);
-        }
-        self.read_version(Change, number, version, shared, buffer)?;
-        without_counters(number, buffer);
-        Ok(buffer)
-    }
-
     fn read_version(
         &self,
         purpose: ReadPurpose,
         number: u32,
-        version: Option<OverlayPage>,
+        version: Option<&OverlayPage>,
         shared: u32,
         into: &mut [u8],
     ) -> io::Result<()> {
         if let Some(version) = version {
-            self.bytes.read_at(into, version.slot * self.page_bytes as u64)?;
+            self.store.read(&version.content, into)?;
         } else if number <= shared {
             let base = self.base.version();
-            base.read_for(purpose, number, into)?;
+            let cached = if number <= base.pages { base.changed(number) } else { None };
+            match cached {
+                Some(page) => page.read(into)?,
+                None => base.read_for(purpose, number, into)?,
+            }
+            if matches!(purpose, Lookup)
+                && number > 1
+                && !cached.is_some_and(|page| page.is_in_memory())
+            {
+                self.checked_reads.borrow_mut().add(number, into);
+            }
             if number == 1 {
                 // SQLite corrects a stale count when a write transaction begins.
                 into[PAGE_COUNT].copy_from_slice(&base.pages.to_be_bytes());

@@ -85,6 +85,8 @@ fn run(seed: u64) {
     writer.connection.execute_batch(SCHEMA).unwrap();
     let mut ahead: VecDeque<(Vec<u8>, ChainStep)> = VecDeque::new();
     for batch in 0..120 {
+        let cache_slots = (!random.chance(300)).then(|| Arc::downgrade(&base.slots));
+        draft.lock().unwrap().begin_requests(cache_slots.unwrap_or_default());
         for _ in 0..random.between(1, 4) {
             let at = usize::try_from(random.below(STATEMENTS.len() as u64)).unwrap();
             let size = random.between(1, 40);

@@ -2,10 +2,12 @@
 
 use std::io;
 
+use super::overlay_store::PageContent;
 use super::paged_file::{JOURNAL_BYTES, PagedFile};
 use super::{Draft, OverlayPage, VERSION_BYTES};
 use crate::db::cache::ReadPurpose::Lookup;
 use crate::db::files::header::WAL_BYTES;
+use crate::db::write::prepared::ENTRY_BYTES_MAX;
 use crate::memory;
 
 impl PagedFile for Draft {
@@ -22,31 +24,39 @@ impl PagedFile for Draft {
     }
 
     fn read_page(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
-        self.read_version(Lookup, number, self.versions.get(&number).copied(), self.shared(), into)
+        self.read_version(Lookup, number, self.versions.get(&number), self.shared(), into)
     }
 
     fn write_page(&mut self, number: u32, bytes: &[u8]) -> io::Result<()> {
-        let size = self.page_bytes as u64;
-        let known = self.versions.get(&number).copied();
-        if known.is_none() {
-            memory::charge(VERSION_BYTES).map_err(io::Error::other)?;
-        }
-        let slot = match known {
-            Some(version) if self.written.contains_key(&number) => version.slot,
-            _ => self.free.pop().unwrap_or_else(|| {
-                self.slots += 1;
-                self.slots - 1
-            }),
-        };
+        let mut first;
+        let mut bytes = bytes;
         if number == 1 {
-            let mut first = bytes.to_vec();
+            first = bytes.to_vec();
             first[JOURNAL_BYTES].copy_from_slice(&WAL_BYTES);
-            self.bytes.write_at(&first, slot * size)?;
-        } else {
-            self.bytes.write_at(bytes, slot * size)?;
+            bytes = &first;
         }
-        self.written.entry(number).or_insert(known);
-        self.versions.insert(number, OverlayPage { slot, batch: self.batch });
+        let is_rewritten = self.written.contains_key(&number);
+        match self.versions.get_mut(&number) {
+            // A second copy in the scratch file could take disk space.
+            Some(OverlayPage { content: PageContent::Scratch(slot), batch }) if is_rewritten => {
+                *batch = self.batch;
+                self.store.overwrite(*slot, bytes)?;
+            }
+            known => {
+                if known.is_none() {
+                    memory::charge(VERSION_BYTES).map_err(io::Error::other)?;
+                }
+                // The cache makes its own copy of page 1, without the counters.
+                let may_share = number > 1 && self.written_bytes() < ENTRY_BYTES_MAX as u64;
+                let content = self.store.store(bytes, may_share)?;
+                let old = self.versions.insert(number, OverlayPage { content, batch: self.batch });
+                if is_rewritten {
+                    self.release(old);
+                } else {
+                    self.written.insert(number, old);
+                }
+            }
+        }
         self.pages = self.pages.max(number);
         self.page_writes += 1;
         Ok(())
@@ -58,7 +68,7 @@ impl PagedFile for Draft {
         for (number, version) in self.versions.split_off(&pages.saturating_add(1)) {
             match self.written.get(&number) {
                 // The page was written since the last `keep`, so its previous version is recorded.
-                Some(_) => self.free.push(version.slot),
+                Some(_) => self.release(Some(version)),
                 None => drop(self.written.insert(number, Some(version))),
             }
         }
