@@ -20,6 +20,10 @@ const CACHE_BYTES_MAX: u64 = 1024 * MIB;
 /// The part of the node's buffers that the cache always has. Pages beyond it go to a file.
 const CACHE_BYTES_IN_BUFFERS: usize = 32 << 20;
 
+/// The part of the clients' shares that the cache never borrows. It absorbs what no share counts,
+/// such as malloc's fragmentation, which is significant under the smallest budgets.
+const NEVER_LENT_BYTES: u64 = 8 * MIB;
+
 /// The stack and the buffers of a connection.
 const CONNECTION_BYTES: u64 = 28 << 10;
 
@@ -92,7 +96,7 @@ pub(crate) struct MemoryShares {
     pub(crate) connections: usize,
     /// The stack and the buffers of each of them.
     pub(super) connection_bytes: u64,
-    /// The shares of the connections and of both pools. The cache may borrow what is not in use.
+    /// The part of the shares of connections and pools that the cache may borrow if it is unused.
     pub(super) lendable: u64,
     /// How many stacks of connections fit into the address space, also those from other nodes.
     pub(crate) stacks: usize,
@@ -168,9 +172,9 @@ impl MemoryShares {
         let cache = ((free - 4 * buffers) / 8).min(CACHE_BYTES_MAX);
         let rest = free - buffers - 2 * cache - connections * (each + job_bytes);
         let half = (rest - rest / 16) / 2;
+        let unused = (connections * each + 2 * half).saturating_sub(NEVER_LENT_BYTES);
         // Malloc keeps the addresses of memory that clients have freed, so they cannot be lent.
-        let lendable =
-            if machine.address_bytes.is_some() { 0 } else { connections * each + 2 * half };
+        let lendable = if machine.address_bytes.is_some() { 0 } else { unused };
         Self {
             bytes,
             bytes_min,
