@@ -12,19 +12,23 @@ const ADDRESSABLE_BYTES: u64 = if usize::BITS < 64 { 1 << 30 } else { u64::MAX }
 /// The size of a release build, for a system without `/proc`.
 const PROGRAM_BYTES: u64 = 16 << 20;
 
-/// The client's share of the program, which a node never reads. It is what `quorlited` loses if it
-/// does not call the client.
-const CLIENT_PERCENT: u64 = 18;
+/// The share of the program file that a node never reads, and that therefore costs no memory.
+///
+/// The client's code is 18 % of the file, and the tables for unwinding after a panic are at least
+/// another 3 %. A trained program (see `scripts/build-static`) is larger, but keeps rarely used
+/// code apart, so that much less of it becomes resident. The limits on bodies and values follow
+/// from the rest of the budget, so they must not shrink when the program grows.
+const UNREAD_PERCENT: u64 = if option_env!("QUORLITE_TRAINED").is_some() { 28 } else { 21 };
 
 /// What the system allows this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MachineMemory {
     /// The least of the machine's memory and of the limits by cgroups(7) and `ulimit`.
     pub(crate) bytes: u64,
-    /// The limit of `ulimit -v` or `-d`, less the client's code. A thread's whole stack counts for
+    /// The limit of `ulimit -v` or `-d`, less the unread code. A thread's whole stack counts for
     /// it, used or not.
     pub(crate) address_bytes: Option<u64>,
-    /// The mapped files but for the client's code. They count as resident once they are read.
+    /// The mapped files, except what a node never reads. They count as resident once they are read.
     pub(crate) program_bytes: u64,
 }
 
@@ -51,12 +55,12 @@ impl MachineMemory {
         let is_own =
             |line: &&str| program.as_ref().is_ok_and(|it| line.ends_with(&*it.to_string_lossy()));
         let own: u64 = maps.lines().filter(is_own).filter_map(file_bytes).sum();
-        let client = own * CLIENT_PERCENT / 100;
+        let unread = own * UNREAD_PERCENT / 100;
         let mapped: u64 = maps.lines().filter_map(file_bytes).sum();
         Self {
             bytes,
-            address_bytes: address_bytes.map(|limit| limit.saturating_sub(client)),
-            program_bytes: if mapped > 0 { mapped - client } else { PROGRAM_BYTES },
+            address_bytes: address_bytes.map(|limit| limit.saturating_sub(unread)),
+            program_bytes: if mapped > 0 { mapped - unread } else { PROGRAM_BYTES },
         }
     }
 }
@@ -160,10 +164,10 @@ mod tests {
         fs::write(own.join("maps"), maps).unwrap();
         std::os::unix::fs::symlink("/usr/bin/quorlited", own.join("exe")).unwrap();
         let machine = MachineMemory::under(root.path(), MIB, Some(MIB));
-        let client = 0x6000 * CLIENT_PERCENT / 100;
+        let unread = 0x6000 * UNREAD_PERCENT / 100;
         assert_eq!(
             (machine.program_bytes, machine.address_bytes),
-            (0x7000 - client, Some(MIB - client))
+            (0x7000 - unread, Some(MIB - unread))
         );
     }
 }
