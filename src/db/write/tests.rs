@@ -381,6 +381,24 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
     assert_eq!(read.rows.values, expected);
 }
 
+/// A group has a small cache, so it spills pages long before a request that runs alone would.
+#[test]
+fn a_rolled_back_group_leaves_nothing_in_its_entries() {
+    let mut db = Database::with("CREATE TABLE t AS SELECT zeroblob(9e6) AS a; DELETE FROM t;");
+    let small = plain(&["INSERT INTO t VALUES('kept')"]);
+    let large = "INSERT INTO t VALUES(printf('%.*c', 3e6, 'Q'))";
+    let failing = Batch { transaction: true, ..plain(&[large, "INSERT INTO missing VALUES(1)"]) };
+    let tasks = [&small, &failing, &small]
+        .map(|batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch });
+    let (mut done, mut bytes) = (0, 0);
+    while done < tasks.len() {
+        let drafted = db.machine.draft(&tasks[done..]).unwrap();
+        done += drafted.applied.len();
+        bytes += drafted.bytes().unwrap();
+    }
+    assert!(bytes < 1_000, "the entries have {bytes} bytes");
+}
+
 #[test]
 fn a_script_does_not_see_the_changes_of_the_one_before() {
     let mut database = Database::with("CREATE TABLE t(a); INSERT INTO t VALUES(0), (0);");
