@@ -75,6 +75,7 @@ fn main() {
     let short = commit.as_ref().and_then(|commit| commit.get(..7));
     println!("cargo::rustc-env=QUORLITE_COMMIT={}", short.unwrap_or("unknown"));
     println!("cargo::rustc-env=QUORLITE_OPT_LEVEL={}", variable("OPT_LEVEL"));
+    println!("cargo::rustc-env=QUORLITE_PROFILE={}", variable("PROFILE"));
     // The tests build an extension.
     println!("cargo::rustc-env=SQLITE_HEADERS={}", variable("DEP_SQLITE3_INCLUDE"));
     // ARM kernels have pages of up to 64 KB, and GNU ld aligns 32-bit programs for 4 KB.

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
+use crate::util::build;
+
 /// The memory that a process can address. On 32 bits the kernel takes up to half of the 4 GiB, and
 /// the stacks of the connections take much of the rest, however much memory the machine has.
 const ADDRESSABLE_BYTES: u64 = if usize::BITS < 64 { 1 << 30 } else { u64::MAX };
@@ -14,11 +16,17 @@ const PROGRAM_BYTES: u64 = 16 << 20;
 
 /// The share of the program file that a node never reads, and that therefore costs no memory.
 ///
-/// The client's code is 18 % of the file, and the tables for unwinding after a panic are at least
-/// another 3 %. A trained program (see `scripts/build-static`) is larger, but keeps rarely used
-/// code apart, so that much less of it becomes resident. The limits on bodies and values follow
-/// from the rest of the budget, so they must not shrink when the program grows.
-const UNREAD_PERCENT: u64 = if option_env!("QUORLITE_TRAINED").is_some() { 28 } else { 21 };
+/// The client's code is 18 % of the file. The tables for unwinding after a panic are at least 3 %,
+/// but a development build needs that much for its larger stack frames. A trained program keeps
+/// rarely used code apart, so that much less of it becomes resident.
+///
+/// The limits on bodies and values follow from the rest of the budget. Before a release, check that
+/// the growth of the program has not made them smaller.
+const UNREAD_PERCENT: u64 = match (build::IS_TRAINED, build::IS_RELEASE) {
+    (true, _) => 28,
+    (false, true) => 21,
+    (false, false) => 18,
+};
 
 /// What the system allows this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -388,8 +388,11 @@ fn a_rolled_back_group_leaves_nothing_in_its_entries() {
     let small = plain(&["INSERT INTO t VALUES('kept')"]);
     let large = "INSERT INTO t VALUES(printf('%.*c', 3e6, 'Q'))";
     let failing = Batch { transaction: true, ..plain(&[large, "INSERT INTO missing VALUES(1)"]) };
-    let tasks = [&small, &failing, &small]
-        .map(|batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch });
+    let tasks = [&small, &failing, &small].map(|batch| Task {
+        id: EntryId::default(),
+        stamp: Stamp::default(),
+        batch,
+    });
     let (mut done, mut bytes) = (0, 0);
     while done < tasks.len() {
         let drafted = db.machine.draft(&tasks[done..]).unwrap();
