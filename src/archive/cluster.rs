@@ -1,4 +1,8 @@
-//! The archive's view of its node: whether it leads, and which log it must keep.
+//! Connects the archiver (the thread that uploads the Raft log to a backup target) to its node.
+//!
+//! Only the leader may write to a target, so the archive and backup threads check their leadership
+//! here before they write. In the other direction, `ArchiveProgress` keeps the node from compacting
+//! log entries that an archive still needs.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +15,8 @@ use crate::os;
 /// Timeout for a majority to confirm this node's leadership.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 
-/// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
+/// Access to the other nodes of the cluster. It is needed for targets whose catalogue (the list of
+/// backups) is stored on the nodes.
 pub trait Peers: Send + Sync {
     /// The Raft addresses of the other nodes.
     fn others(&self) -> Vec<String>;
@@ -20,19 +25,19 @@ pub trait Peers: Send + Sync {
     fn ask(&self, address: &str, question: &Value) -> Result<Value, String>;
 }
 
-/// Why this node must not write to the target now.
+/// The reason why this node must not write to the target now.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum NotLeading {
     #[error("timed out waiting for a majority to confirm this node as leader")]
     Unconfirmed,
     #[error("this node leads no longer")]
     Deposed,
-    /// The node leads again, in a later term.
+    /// The node lost its leadership and regained it in a later term.
     #[error("leadership changed meanwhile: another node may have taken a newer backup")]
     Interrupted,
 }
 
-/// Whether this node is the one to write to the target now.
+/// Whether this node is the leader and is ready to write to the target.
 pub(crate) fn is_ready_leader(node: &Handle) -> bool {
     // A backup taken before a restore finishes could replace the backup that the restore needs.
     node.is_leader() && node.is_caught_up() && !node.is_restoring()
@@ -46,7 +51,7 @@ pub(crate) fn confirm_lead(node: &Handle) -> Result<u64, NotLeading> {
     })
 }
 
-/// The last entry of each archive. Clones share it.
+/// The index of the last archived entry, for each of the node's archives. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct ArchiveProgress(Arc<Mutex<Vec<u64>>>);
 
@@ -55,7 +60,8 @@ impl ArchiveProgress {
         Self(Arc::new(Mutex::new(vec![0; archives])))
     }
 
-    /// Lets the node drop the entries that all archives have.
+    /// Records that archive `number` has reached entry `archived`, and lets the node drop the
+    /// entries that all archives have stored.
     pub(super) fn note(&self, number: usize, archived: u64, node: &Handle) {
         let mut all = os::lock(&self.0);
         all[number] = archived;

@@ -1,7 +1,13 @@
-//! Holds a stopping node back until the archive can restore its writes.
+//! Delays a node's shutdown until its writes can be restored from the archive (the Raft log at a
+//! backup target).
 //!
-//! The data directory may not outlive the process, as in a container without a volume. The log
-//! alone is not enough then: a new timeline or a load also needs its backup.
+//! The data directory may not outlive the process, for example in a container without a volume.
+//! Uploading the log is not always enough then, because a new timeline or a load (an upload that
+//! replaces the database) can only be restored from a backup taken after it.
+//!
+//! A stopping leader therefore waits for both the log and that backup. A stopping follower waits
+//! for a leader that is also stopping, because the leader needs a majority to store the backup. All
+//! waits are bounded.
 
 use std::sync::Arc;
 use std::thread::sleep;
@@ -16,22 +22,23 @@ use crate::node::Handle;
 use crate::os::{self, Worker};
 use crate::util::stop::Stop;
 
-/// Interval between checks of the progress, and between questions to the leader.
+/// Interval between progress checks, and between a follower's requests to the leader.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// The longest wait. It is enough to copy some gigabytes.
+/// Limit on the whole wait. It is long enough to upload a few gigabytes.
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
-/// The longest wait while no log file arrives and no needed backup is running.
+/// Limit on the wait while no log file is stored and no required backup is running.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
-/// A second attempt gets over a replaced index. More would only delay the stop.
+/// A second attempt recovers from an index that was replaced at the target. More attempts would
+/// only delay the shutdown.
 const ATTEMPTS: u32 = 2;
 
 /// How much later the leader may get the signal when a whole cluster is stopped.
 const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
-/// The running thread. Dropping this sends the last entries and ends it.
+/// A handle to the archiver thread. Dropping it uploads the last entries and ends the thread.
 pub(crate) struct ArchiverHandle {
     pub(super) stop: Stop,
     pub(super) worker: Worker,
@@ -44,28 +51,30 @@ pub(crate) struct ArchiverHandle {
 impl Drop for ArchiverHandle {
     fn drop(&mut self) {
         self.worker.stop();
-        // A target that hangs must not keep the node from stopping. The worker then waits again.
+        // Cancel pending I/O, because a target that hangs must not block the shutdown. Dropping the
+        // worker then waits for the thread once more.
         self.stop.set();
     }
 }
 
 impl ArchiverHandle {
-    /// Sends the newest entries without waiting for the interval.
+    /// Uploads the newest entries without waiting for the interval.
     pub(crate) fn send_now(&self) {
         self.worker.wake();
     }
 
-    /// Leaves the last entries to the thread that takes this one's place.
+    /// Skips the final upload, leaving the last entries to the thread that replaces this one.
     pub(crate) fn cancel(&self) {
         self.stop.set();
     }
 
-    /// Whether a wait for this archive is likely to be in vain.
+    /// Whether archiving is failing, so that waiting for it is probably futile.
     pub(crate) fn has_alarm(&self) -> bool {
         self.status.with(|status| status.write_alarm().is_some())
     }
 
-    /// Waits until the entries applied so far can be restored, or `is_hurried` says yes.
+    /// Waits until the entries applied so far can be restored, or until `is_cancelled` returns
+    /// true.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
         self.status.with(|status| status.is_stopping = true);
         if self.has_given_up {
@@ -102,7 +111,7 @@ impl ArchiverHandle {
                 None if attempts > 0 => {}
                 Some(_) | None => {
                     attempts += 1;
-                    // Both threads now try again without their pauses.
+                    // Clearing the errors makes the archive and backup threads retry immediately.
                     self.status.with(|it| (it.error, it.has_backup_failed) = (None, false));
                     self.send_now();
                 }
@@ -127,7 +136,8 @@ impl ArchiverHandle {
         Ok(())
     }
 
-    /// Stays while a leader that stops too needs a majority to store its backup.
+    /// Keeps this follower running while a leader that is also stopping needs a majority to store
+    /// its backup.
     fn drain_as_follower(&self, is_hurried: &mut dyn FnMut() -> bool) {
         let began = os::now();
         while os::since(began) < WAIT_MAX && !is_hurried() {
@@ -156,7 +166,7 @@ impl ArchiverHandle {
 
 const NO_BACKUP: &str = "the backup that it needs has failed";
 
-/// Why the node stops although the archive is behind.
+/// The reason why the node stops although the archive is behind.
 #[derive(Debug, thiserror::Error)]
 enum DrainError {
     /// The last error of the archive or of the backup.

@@ -1,4 +1,4 @@
-//! The errors of the thread that writes the archive.
+//! The errors of the archiver, the thread that uploads the Raft log to a backup target.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use crate::backends::BackendError;
 use crate::encrypt::WasEncrypted;
 use crate::restore::store::ArchiveError;
 
-/// Why the log is not archived now. The thread tries again after a pause.
+/// The reason why the log cannot be archived now. The thread retries after a pause.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveWriteError {
     #[error(transparent)]
@@ -19,10 +19,11 @@ pub(super) enum ArchiveWriteError {
          \"keep\", or give the target another folder"
     )]
     Full { target: String, free: u64 },
-    /// A new writer must continue from the target's index.
+    /// The index at the target is not the one that this writer saved. A new writer must continue
+    /// from the target's index.
     #[error("the index of the archive is gone or was replaced")]
     Orphaned,
-    /// Holds the timeline whose index was stored.
+    /// An index was stored, but reading it back gave other bytes. Holds the name of its timeline.
     #[error(
         "the target does not give back what was stored there, so nothing more is sent. If \
          \"command\" encrypts or packs, \"fetch\" must undo that. Or leave it to \"encrypt\""
@@ -36,7 +37,7 @@ pub(super) enum ArchiveWriteError {
     NotLeading(#[from] NotLeading),
     #[error("leadership has changed")]
     NewTerm,
-    /// The node cannot give its log.
+    /// The node cannot read its own log.
     #[error("{0}")]
     Node(String),
     #[error(transparent)]

@@ -1,4 +1,15 @@
-//! Removes the log files that are expired, and the pieces that were merged.
+//! Deletes the archive's log files once retention has removed the backups that they continue.
+//!
+//! The leader calls `remove_expired` in small steps between uploads. The command `prune` calls
+//! `prune` for an append-only target, where the leader deletes nothing. `prune_ended` cleans up a
+//! timeline (one cluster's sequence of entries) that is no longer written.
+//!
+//! A *run* is the series of log files that one leader wrote. A leader first uploads small files and
+//! later uploads their entries again as a merged file, after which the small files are deleted here
+//! too. A *detached body* is a large entry's content, which is stored as a separate file.
+//!
+//! Some targets cannot list their files. Deletions are therefore ordered so that an interrupted one
+//! can be resumed from the file names alone.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +17,9 @@ use crate::restore::index::{ArchiveIndex, LogRun};
 use crate::restore::log_file::{FileDefect, LogFileSummary};
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, index_name};
 
-/// Removes up to `most` files that hold only entries up to `expired`, and forgets them. Returns
-/// how many. The last file stays, and so does the last run, because its leader may still merge it.
+/// Deletes up to `max_files` log files that hold only entries up to `expired`, drops them from
+/// `index`, and returns their number. The last file is kept, and so is the last run, because its
+/// leader may still merge it.
 pub(super) fn remove_expired(
     store: &ArchiveStore,
     index: &mut ArchiveIndex,
@@ -20,7 +32,8 @@ pub(super) fn remove_expired(
     if count == 0 {
         return Ok(0);
     }
-    // The bodies go first, because without a listing only their log files name them.
+    // Delete the bodies first, because without a listing they can only be found through their log
+    // files.
     let bodies = bodies_in(store, index, count)?.into_iter().filter(|entry| *entry <= last);
     let mut paths: Vec<_> = bodies.map(|entry| store.body_path(&index.timeline, entry)).collect();
     for (run, number) in (0..count).filter_map(|position| index.find(position)) {
@@ -34,8 +47,9 @@ pub(super) fn remove_expired(
     Ok(count)
 }
 
-/// Finds how many of the first `most` files hold only entries up to `expired`, and an entry up to
-/// which all are expired. It reads one file if all of them do, and bisects otherwise.
+/// Returns how many of the first `max_files` files hold only entries up to `expired`, and an entry
+/// up to which everything is expired. Reads a single file if all of them are expired, and bisects
+/// otherwise.
 fn count_expired(
     store: &ArchiveStore,
     index: &ArchiveIndex,
@@ -44,7 +58,7 @@ fn count_expired(
 ) -> Result<(usize, u64), ArchiveError> {
     let (mut unknown, mut last, mut tried) = (0..most, 0, most.saturating_sub(1));
     while !unknown.is_empty() {
-        // A file that cannot be read goes when a later one shows that it is expired.
+        // An unreadable file is deleted once a later file shows that it is expired.
         match next_readable(store, index, tried)? {
             Some((at, file)) if file.last <= expired => (unknown.start, last) = (at + 1, file.last),
             Some((at, file)) if file.first <= expired + 1 => {
@@ -57,7 +71,7 @@ fn count_expired(
     Ok((unknown.start.min(most), last))
 }
 
-/// The first file from this position on that can be read, and its position.
+/// Returns the position and the summary of the first readable file at or after `from`.
 fn next_readable(
     store: &ArchiveStore,
     index: &ArchiveIndex,
@@ -71,7 +85,7 @@ fn next_readable(
     Ok(None)
 }
 
-/// The entries with a detached body, at least those in the first `count` files.
+/// Returns the entries that have a detached body: at least those in the first `count` files.
 fn bodies_in(
     store: &ArchiveStore,
     index: &ArchiveIndex,
@@ -87,7 +101,8 @@ fn bodies_in(
     Ok(bodies)
 }
 
-/// Removes what the leader of an ended run of pieces has stored without getting it into the index.
+/// Deletes the files that the leader of a finished run of small files uploaded but never recorded
+/// in the index.
 fn remove_unlisted(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveError> {
     let merged = store.path(&run.merged_file(run.files.end - 1));
     if store.has(&merged)? {
@@ -96,7 +111,8 @@ fn remove_unlisted(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveErro
     remove_series(store, &LogRun { files: run.files.end..u32::MAX, ..run.clone() })
 }
 
-/// Removes the pieces that went into the files of this run, if they are merged ones.
+/// Deletes the small files from which this run's files were merged. Does nothing unless the run
+/// consists of merged files.
 pub(super) fn remove_pieces(store: &ArchiveStore, merged: &LogRun) -> Result<(), ArchiveError> {
     let mut groups = merged.files.clone().filter_map(|number| merged.pieces_of(number));
     let join = |all: LogRun, next: LogRun| LogRun { files: all.files.start..next.files.end, ..all };
@@ -109,7 +125,7 @@ pub(super) fn remove_pieces(store: &ArchiveStore, merged: &LogRun) -> Result<(),
     groups.try_for_each(|pieces| remove_series(store, &pieces))
 }
 
-/// Removes files up to the first missing one.
+/// Deletes the files of a run up to the first missing one.
 fn remove_series(store: &ArchiveStore, pieces: &LogRun) -> Result<(), ArchiveError> {
     let mut end = pieces.files.start;
     while end < pieces.files.end && store.has(&store.path(&pieces.file(end)))? {
@@ -118,15 +134,19 @@ fn remove_series(store: &ArchiveStore, pieces: &LogRun) -> Result<(), ArchiveErr
     remove_files(store, &LogRun { files: pieces.files.start..end, ..pieces.clone() })
 }
 
-/// The first file goes last, so that an interrupted removal can be continued without a listing.
+/// Deletes the files of a run in reverse order, so that an interrupted deletion can be resumed
+/// without a listing.
 pub(super) fn remove_files(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveError> {
     let paths: Vec<_> = run.files.clone().rev().map(|it| store.path(&run.file(it))).collect();
     store.remove_all(&paths)
 }
 
-/// Removes from all timelines what only the `backups` need, and the merged pieces. It changes no
-/// index, because the leader does that when it misses the backups. It takes from `backups` those
-/// that an archive cannot do without, and adds those of `redundant` to which its log leads.
+/// Deletes, in all timelines, the log that only `backups` need, and the small files that were
+/// merged. No index is changed, because the leader updates the index when it finds the backups
+/// gone.
+///
+/// On return, `backups` holds the backups that the caller may delete. Backups that an archive
+/// requires are taken out, and those of `redundant` that the log can reproduce are added.
 pub(crate) fn prune(
     store: &ArchiveStore,
     backups: &mut BTreeSet<String>,
@@ -154,8 +174,9 @@ pub(crate) fn prune(
     Ok(())
 }
 
-/// Removes what only the `backups` need from the log of a timeline that has ended. The whole log
-/// goes with its newest backup. `lists` stores the changed lists, and is `None` in a dry run.
+/// Deletes the log that only `backups` need from a timeline that has ended. If its newest backup is
+/// among them, the whole log is deleted. `lists` is the store to which the changed index and list
+/// of timelines are written, or `None` in a dry run.
 pub(crate) fn prune_ended(
     store: &ArchiveStore,
     lists: Option<&ArchiveStore>,
@@ -175,7 +196,7 @@ pub(crate) fn prune_ended(
         return lists.map_or(Ok(()), |lists| lists.put_index(&index, false));
     }
     unlist(lists, timeline)?;
-    // The leader of an append-only target leaves the pieces that it has merged.
+    // At an append-only target, the leader does not delete the small files that it has merged.
     let has_pieces = store.has_versions();
     for run in index.runs.iter().filter(|run| has_pieces && run.pieces_of(0).is_some()) {
         remove_pieces(store, run)?;
@@ -187,12 +208,13 @@ pub(crate) fn prune_ended(
         paths.extend(bodies.into_iter().map(|entry| store.body_path(timeline, entry)));
         paths.extend(index.file(position).map(|name| store.path(&name)));
     }
-    // An index whose last files are missing would pass for a diverged timeline.
+    // Delete the index first, because an index whose last files are missing would look like a
+    // diverged timeline.
     store.remove_list(&index_name(timeline))?;
     store.remove_all(&paths)
 }
 
-/// Without its index, a log stays whole until its newest backup goes.
+/// Prunes a timeline whose index is lost. Its log is kept whole until its newest backup is deleted.
 fn prune_unindexed(
     store: &ArchiveStore,
     lists: Option<&ArchiveStore>,
@@ -212,7 +234,8 @@ fn prune_unindexed(
 }
 
 fn unlist(lists: Option<&ArchiveStore>, timeline: &str) -> Result<(), ArchiveError> {
-    // At an append-only target, readers need an index only for the last line.
+    // At an append-only target, readers require an index only for the last timeline in the list, so
+    // the other lines can stay.
     if let Some(lists) = lists
         && (!lists.is_append_only || lists.timelines()?.last().is_some_and(|it| it == timeline))
     {
@@ -221,7 +244,8 @@ fn unlist(lists: Option<&ArchiveStore>, timeline: &str) -> Result<(), ArchiveErr
     Ok(())
 }
 
-/// Those of the named backups to which the log leads from a backup that exists.
+/// Returns those backups in `names` that the log can reproduce from an earlier backup that still
+/// exists.
 fn confirm_redundant(
     store: &ArchiveStore,
     index: &ArchiveIndex,

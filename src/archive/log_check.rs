@@ -1,9 +1,16 @@
-//! Finds the log files and bodies that a target has lost or changed. It needs no key.
+//! Finds the files of the archive that a target has lost or changed. It needs no decryption key.
 //!
-//! A file whose line in the listing fits its receipt is intact. Every other file is read, so a
-//! listing alone never declares a log file lost. A folder has no checksums, so all is read there.
+//! The leader runs this as part of its daily check, so that a loss is reported before a restore
+//! needs the file. It covers the log files and the detached bodies (large entries that are stored
+//! as separate files).
 //!
-//! A file in cold storage is no loss, but it makes a backup due if the newest one needs it.
+//! To avoid downloads, the target's listing is compared with each file's *receipt*: the size and
+//! checksum recorded at the upload. A file whose listing matches its receipt is intact. Every other
+//! file is read, so a listing alone never declares a file lost. The directory backend lists no
+//! checksums, so all of its files are read.
+//!
+//! A file in cold storage is not a loss, but it makes a new backup due if a restore from the newest
+//! backup would need that file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,22 +26,23 @@ use crate::restore::loss::ArchiveLoss;
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::util::stop::Stop;
 
-/// One check of the archive as it was at the start. The leader goes on writing meanwhile.
+/// One check of the archive as it was when the check began. The leader keeps writing meanwhile.
 pub(crate) struct LogCheck {
     pub(crate) store: ArchiveStore,
     stop: Stop,
-    /// It also has the files that were stored after the last index.
+    /// The archive's index, including the files that were stored since it was last saved.
     pub(crate) index: ArchiveIndex,
     pub(crate) archived: u64,
     receipts: LogReceipts,
     listed: BTreeMap<String, ListedFile>,
     listed_prefixes: BTreeSet<String>,
     status: SharedArchiveStatus,
-    /// The checked files that the listing shows in a cold class, each with its last entry.
+    /// The last entry and the path of each checked file that is listed in a cold storage class.
     cold_files: BTreeSet<(u64, String)>,
 }
 
-/// A log file with the entries whose bodies are lost, or the path of a lost log file.
+/// `Ok`: the receipt of an intact log file, and its entries whose bodies are lost. `Err`: the path
+/// of a lost log file.
 type LogVerdict = Result<(LogReceipt, Vec<u64>), String>;
 
 impl LogCheck {
@@ -60,13 +68,13 @@ impl LogCheck {
         })
     }
 
-    /// Reads up to which entry the log has expired. Fails if the target is away, because all its
-    /// files would look lost.
+    /// Reads from the stored index up to which entry the log has expired. Fails if the target is
+    /// unavailable, because all of its files would then look lost.
     pub(crate) fn read_expired(&self) -> Result<u64, ArchiveError> {
         Ok(self.store.stored_index(&self.index.timeline)?.map_err(ArchiveDamage::fatal)?.expired)
     }
 
-    /// The loss of the timeline before this one, if its index is gone.
+    /// Returns a loss for the previous timeline `name` if its index is missing or damaged.
     pub(crate) fn lost_timeline(&self, name: &str) -> Result<Option<ArchiveLoss>, ArchiveError> {
         let Err(ArchiveDamage::File(file, _)) = self.store.stored_index(name)? else {
             return Ok(None);
@@ -74,16 +82,19 @@ impl LogCheck {
         Ok(Some(ArchiveLoss { file, last: self.index.expired, ..ArchiveLoss::default() }))
     }
 
-    /// Whether the target shows its files. Otherwise each one must be fetched.
+    /// Loads the listing, and returns whether the target can list its files. If it cannot, each
+    /// file must be downloaded.
     pub(crate) fn can_list(&mut self) -> Result<bool, ArchiveError> {
         Ok(self.keeps_pieces() || self.list("", "")?)
     }
 
-    /// Such a bucket has too many files for one listing.
+    /// Whether the target is an append-only bucket. It keeps the small log files after they are
+    /// merged, and so has too many files for a single listing.
     fn keeps_pieces(&self) -> bool {
         self.store.is_append_only && self.store.is_bucket()
     }
 
+    /// Adds the files with this prefix to `listed`. Returns false if the target cannot list them.
     fn list(&mut self, prefix: &str, after: &str) -> Result<bool, ArchiveError> {
         let (prefix, after) = (self.store.path(prefix), self.store.path(after));
         match self.store.backend().list_after(&prefix, &after) {
@@ -96,18 +107,19 @@ impl LogCheck {
         Ok(true)
     }
 
-    /// What the listing says of a file, if that can stand in for reading it.
+    /// Returns the listing's record of a file, if that record can replace reading the file.
     fn line_of(&self, path: &str) -> Option<ListedFile> {
         if self.store.backend().kind() == BackendKind::Folder {
             return None;
         }
         let mut line = self.listed.get(path)?.clone();
-        // Some services list no checksums. A replaced object has another time there.
+        // Some services list no checksums. The upload time then reveals a replaced object.
         line.checksum = line.checksum.or(line.stored_at.map(|time| time.to_string()));
         Some(line)
     }
 
-    /// The mark for the next check, if the service confirms this one.
+    /// If the service confirms that the file still has this fingerprint, returns the fingerprint to
+    /// record for the next check.
     fn confirm(&self, mark: &FileMark, line: Option<&ListedFile>) -> Option<FileMark> {
         let line = line?;
         if mark.fits(line) {
@@ -118,7 +130,7 @@ impl LogCheck {
         (tag.trim_matches('"') == mark.tag && next.fits(line)).then_some(next)
     }
 
-    /// The losses in the log behind this backup. [`Self::can_list`] comes first.
+    /// Returns the losses in the log after this backup. Call [`Self::can_list`] first.
     pub(crate) fn losses_after(
         &mut self,
         base: &BaseBackup,
@@ -129,14 +141,15 @@ impl LogCheck {
         Ok(losses)
     }
 
-    /// Whether the log behind the newest backup has a loss, or a file in cold storage. False where
-    /// only a download of that log could tell.
+    /// Whether the log after the newest backup has a lost file or a file in cold storage. Returns
+    /// false if only downloading that log could tell.
     pub(crate) fn has_lost_latest(&mut self) -> Result<bool, ArchiveError> {
         let Some(base) = self.index.bases.last().cloned() else { return Ok(false) };
         Ok(self.can_list()? && (!self.check_log(&base)?.is_empty() || self.record_cold_log()?))
     }
 
-    /// Tells the archive whether the newest backup needs a checked file that is in cold storage.
+    /// Records in the shared status, and returns, whether a restore from the newest backup needs a
+    /// checked file that is in cold storage.
     fn record_cold_log(&self) -> Result<bool, ArchiveError> {
         let newest = self.index.bases.last().map_or(0, BaseBackup::entry);
         let mut found = None;
@@ -205,7 +218,8 @@ impl LogCheck {
                 let after = before.map(|at| run.file(at)).unwrap_or_default();
                 self.list(&format!("{}-0", run.name), &after)?;
             }
-            // The file that was read for a merged piece has the earlier pieces too.
+            // If a small file was merged during the check, the merged file was read instead, and it
+            // covers the earlier small files too.
             if matches!(files.last(), Some(Ok((last, _))) if last.name == run.merged_file(number)) {
                 continue;
             }
@@ -235,7 +249,7 @@ impl LogCheck {
             LogReceipt { mark, ..known.clone() }
         } else {
             let mut read = self.store.summary_of(&name)?;
-            // The leader may have merged the pieces since the check began.
+            // The leader may have merged the small files since the check began.
             if read.is_err() && self.index.runs.last() == Some(run) {
                 name = run.merged_file(number);
                 read = self.store.summary_of(&name)?;
@@ -247,7 +261,7 @@ impl LogCheck {
         self.note_if_cold(line.as_ref(), receipt.last);
         let mut lost_bodies = Vec::new();
         for (entry, mark) in &mut receipt.bodies {
-            // A load and a gap have no body at the target.
+            // No body is stored for a load (which replaces the database) or inside a gap.
             let is_stored = self.index.break_between(entry.saturating_sub(1), *entry).is_none();
             if is_stored && !self.has_body(*entry, mark)? {
                 lost_bodies.push(*entry);
@@ -259,7 +273,8 @@ impl LogCheck {
         Ok(Ok((receipt, lost_bodies)))
     }
 
-    /// A body has no checksum of its own. So one without a mark is taken as it is first seen.
+    /// Whether the entry's body exists unchanged. A body contains no checksum, so if no fingerprint
+    /// is `known`, the body is accepted as it is first seen and its fingerprint is recorded.
     fn has_body(&mut self, entry: u64, known: &mut Option<FileMark>) -> Result<bool, ArchiveError> {
         let path = self.store.body_path(&self.index.timeline, entry);
         if self.keeps_pieces() {
@@ -283,7 +298,8 @@ impl LogCheck {
         Ok(true)
     }
 
-    /// A lost file does not count if a later leader has sent its entries again.
+    /// Turns the results for single files into ranges of lost entries. A lost file is ignored if a
+    /// later leader has uploaded its entries again.
     fn losses_in(&self, newest_first: Vec<LogVerdict>, base: &BaseBackup) -> Vec<ArchiveLoss> {
         let end = LogReceipt { first: self.archived + 1, ..LogReceipt::default() };
         let (mut reached, mut unix_ms) = (base.entry(), base.time);
@@ -318,7 +334,7 @@ impl LogCheck {
     }
 }
 
-/// That is the last log file, or before the first one the backup.
+/// Whether the target has the last log file or, if there is no log file yet, the newest backup.
 fn has_newest_file(store: &ArchiveStore, index: &ArchiveIndex) -> Result<bool, ArchiveError> {
     match index.file_count().checked_sub(1) {
         Some(last) => Ok(store.summary(index, last)?.is_ok()),
@@ -326,8 +342,9 @@ fn has_newest_file(store: &ArchiveStore, index: &ArchiveIndex) -> Result<bool, A
     }
 }
 
-/// Stores the leader's index again if the target has lost only that. A new timeline would give up
-/// the whole log. A target that is away or emptied does not have the newest file either.
+/// Stores the leader's index again if the target has lost only the index, because starting a new
+/// timeline would abandon the whole log. Does nothing at an unavailable or emptied target, which is
+/// recognised by the newest file being missing too.
 pub(super) fn repair_index(store: &ArchiveStore, index: &ArchiveIndex) -> Result<(), ArchiveError> {
     if let Err(why @ ArchiveDamage::File(_, FileDefect::Missing | FileDefect::Checksum)) =
         store.stored_index(&index.timeline)?

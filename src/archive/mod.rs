@@ -1,24 +1,28 @@
-//! Writes the archive: the log between the automatic backups. `restore` describes and reads it.
+//! Writes the archive: the Raft log entries between scheduled backups, stored at a backup target so
+//! that the database can be restored to any point in time. The module `restore` documents the
+//! layout of the files and reads them.
 //!
-//! Only the leader sends the log, and only after a write. After 64 small files or 1 MiB, it uploads
-//! their entries again as one file, and removes the small ones. At S3, 65 uploads take 13 to 15
-//! further requests, however old the archive is. At Google, and without `DeleteObjects`, each
-//! removal is a request. An append-only target keeps the small files, but a restore reads the large
-//! ones.
+//! Only the leader uploads the log, and only after a write. New entries go into small log files.
+//! After 64 small files or 1 MiB, the leader uploads their entries again as one merged file and
+//! deletes the small ones. On S3, these 65 uploads need 13 to 15 further requests, however old the
+//! archive is. On Google Cloud Storage, and without `DeleteObjects`, each deletion is a separate
+//! request. An append-only target keeps the small files, but a restore reads the merged ones.
 //!
-//! Only the index tells a reader of lost files at the very end. The leader saves it at a sync, when
-//! it stops, and after at most 18 idle minutes. Otherwise it is up to 32 files behind.
+//! An *index* file at the target lists the backups and the log files. Only the index lets a reader
+//! notice that the very last log files are lost. The leader saves it when a user requests a sync,
+//! when it stops, and after at most 18 idle minutes. Otherwise the index is up to 32 files behind.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `cluster` | who may write; what the node must keep |
-//! | `writer`, `expiry` | sending entries; removing them |
-//! | `thread`, `proof` | when to do so; the *proof* that a backup and the log give the next one |
-//! | `timeline_lookup` | telling a target that is away from a new one |
-//! | `receipts`, `log_check` | what was stored; finding what the target has lost of it |
+//! | `cluster` | whether this node may write, and which entries it must keep |
+//! | `writer`, `expiry` | uploading entries; deleting expired ones |
+//! | `thread` | the thread that schedules all of this work |
+//! | `verification` | checking that a backup plus the log reproduces the next backup |
+//! | `timeline_lookup` | distinguishing an unavailable target from a new one |
+//! | `receipts`, `log_check` | recording what was stored; detecting lost files |
 //! | `drain` | completing the archive before the node stops |
-//! | `report` | what the leader tells its followers |
-//! | `error` | why the log is not archived now |
+//! | `report` | the progress that the leader reports to its followers |
+//! | `error` | the reasons why archiving can fail |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
 
 mod cluster;

@@ -1,4 +1,8 @@
-//! Runs a proof in a scratch folder, if the disk has room for it.
+//! Verifies the archive by checking that one backup plus the archived log reproduces the next
+//! backup.
+//!
+//! The leader runs this on a low-priority thread after each new backup. This file manages the
+//! temporary directory and the disk space; `Archive::verify_replay` does the comparison.
 
 use std::io;
 use std::path::Path;
@@ -8,6 +12,8 @@ use crate::os::fs;
 use crate::restore::index::BaseBackup;
 use crate::restore::{Archive, ArchiveError};
 
+/// Replays the log between the two backups of `pair` in `temp_dir`, which is created and removed
+/// here. Fails unless `needed` bytes are free.
 pub(super) fn prove(
     archive: &Archive,
     pair: &[BaseBackup; 2],

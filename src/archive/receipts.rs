@@ -1,7 +1,9 @@
-//! What each log file was when it was stored, so that the daily check needs only a listing.
+//! Records the size and checksum of each archive log file at its upload. With these *receipts*, the
+//! daily check (`log_check`) needs only a listing of the target and no downloads.
 //!
-//! The receipts are a cache in the data directory, and followers copy them from the leader. At the
-//! target they would make the index large. A file without a receipt is read once.
+//! The receipts are a cache in the data directory, because storing them at the target would make
+//! the archive's index large. Followers copy them from the leader. Losing a receipt is harmless:
+//! the check then downloads that file once.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,12 +21,14 @@ use crate::restore::index::MERGED;
 use crate::restore::log_file::LogFileSummary;
 use crate::storage::durable;
 
-/// The file is written whole, so seldom. After a crash, the log of this time is read once.
+/// Interval between saves. It is long because each save rewrites the whole file. After a crash, the
+/// check downloads the log files of this period once.
 const SAVE_EVERY: Duration = Duration::from_hours(2);
 
-/// Receipts in one answer to a follower, about 50 KB.
+/// Maximum number of receipts in one response to a follower, about 50 KB.
 const SHARED_MAX: usize = 256;
 
+/// Describes one stored log file, which holds the entries `first..=last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct LogReceipt {
     pub(super) name: String,
@@ -32,7 +36,8 @@ pub(super) struct LogReceipt {
     pub(super) last: u64,
     pub(super) unix_ms: Option<i64>,
     pub(super) mark: FileMark,
-    /// The entries that have a detached body.
+    /// The entries whose body is stored as a separate file, each with that file's fingerprint if it
+    /// is known.
     pub(super) bodies: Vec<(u64, Option<FileMark>)>,
 }
 
@@ -50,7 +55,7 @@ impl LogReceipt {
     }
 }
 
-/// The receipts of one timeline. Clones share them.
+/// The receipts of one timeline (one cluster's sequence of entries). Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct LogReceipts(Arc<Mutex<ReceiptState>>);
 
@@ -60,7 +65,7 @@ struct ReceiptState {
     timeline: String,
     by_last_entry: BTreeMap<u64, LogReceipt>,
     unsaved_since: Option<Instant>,
-    /// The bodies whose entries are not in a merged file yet.
+    /// The fingerprints of the uploaded bodies whose entries are not in a merged log file yet.
     bodies: Vec<(u64, Option<FileMark>)>,
 }
 
@@ -75,12 +80,13 @@ impl LogReceipts {
         all
     }
 
-    /// The folder for the receipts of earlier timelines.
+    /// The directory for the receipts of earlier timelines.
     pub(super) fn earlier_folder(&self) -> PathBuf {
         os::lock(&self.0).file.with_extension("earlier")
     }
 
-    /// Forgets the receipts of another timeline, and returns its name.
+    /// Switches to `timeline`. If the receipts belonged to another timeline, drops them and returns
+    /// that timeline's name.
     pub(super) fn follow_timeline(&self, timeline: &str) -> Option<String> {
         let mut state = os::lock(&self.0);
         if state.timeline == timeline {
@@ -105,7 +111,8 @@ impl LogReceipts {
         self.add(receipt);
     }
 
-    /// The receipt of a merged file replaces those of its pieces.
+    /// Adds a receipt. The receipt of a merged file replaces those of the small files that it
+    /// covers.
     pub(super) fn add(&self, receipt: LogReceipt) {
         let mut state = os::lock(&self.0);
         let all = &mut state.by_last_entry;
@@ -128,39 +135,41 @@ impl LogReceipts {
         os::lock(&self.0).by_last_entry.retain(|last, _| *last >= entry);
     }
 
-    /// Whether this file is known to have entries after `entry`.
+    /// Whether the log file `name` is known to have entries after `entry`.
     pub(super) fn ends_after(&self, name: &str, entry: u64) -> bool {
         os::lock(&self.0).by_last_entry.values().any(|it| it.name == name && it.last > entry)
     }
 
-    /// The oldest comes first.
+    /// Returns all receipts, oldest first.
     pub(super) fn all(&self) -> Vec<LogReceipt> {
         os::lock(&self.0).by_last_entry.values().cloned().collect()
     }
 
-    /// The entry from which a follower lacks receipts.
+    /// The first entry that the receipts do not cover, or 0. A follower requests receipts from
+    /// there.
     pub(super) fn end(&self) -> u64 {
         os::lock(&self.0).by_last_entry.keys().next_back().map_or(0, |last| last.saturating_add(1))
     }
 
-    /// The leader's answer to a follower whose receipts [end](Self::end) at this entry.
+    /// Builds the leader's response to a follower whose receipts [end](Self::end) at this entry.
     pub(super) fn share(&self, end: u64) -> SharedReceipts {
         let state = os::lock(&self.0);
         let oldest = state.by_last_entry.keys().next().copied();
         SharedReceipts { oldest, lines: state.lines(end, SHARED_MAX) }
     }
 
-    /// Takes the leader's answer. Returns whether the leader has no further receipts.
+    /// Applies the leader's response on a follower. Returns false if the follower must ask again
+    /// for further receipts.
     pub(super) fn copy(&self, timeline: &str, shared: &SharedReceipts) -> bool {
         let asked_from = self.end();
-        // The question was about the entries of another timeline.
+        // The request used an entry number of another timeline, so the response is useless.
         if self.follow_timeline(timeline).is_some() {
             return false;
         }
         self.forget_before(shared.oldest.unwrap_or(0));
         let lines = shared.lines.lines();
         lines.clone().for_each(|it| self.add_line(it));
-        // Lines that cannot be read would come again and again.
+        // Also stop if there was no progress, because unparsable lines would be sent forever.
         lines.count() < SHARED_MAX || self.end() <= asked_from
     }
 

@@ -1,25 +1,30 @@
-//! What a follower asks the leader about the archive, and what it is told.
+//! The messages with which a follower polls the leader for the progress of the archive (the Raft
+//! log at a backup target).
 //!
-//! Both are parts of the call `backups` between members.
+//! The follower needs this to know which entries it may compact, to copy the leader's receipts (the
+//! checksums of the uploaded files), and to wait for a stopping leader. The request and the
+//! response are both embedded in the node-to-node call `backups`.
 
 use serde::{Deserialize, Serialize};
 
+/// The follower's request.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ArchiveQuestion {
-    /// The key of the follower's target.
+    /// The hash that identifies the follower's target.
     pub(crate) target: Option<String>,
-    /// The entry from which it lacks receipts.
+    /// The first entry for which the follower has no receipt.
     pub(crate) receipts: Option<u64>,
 }
 
+/// The leader's response.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ArchiveReport {
     /// The last entry of the archive.
     pub(crate) archived: Option<u64>,
-    /// Absent without an archive.
+    /// `None` if the leader has no archive.
     #[serde(flatten)]
     pub(super) place: Option<ArchivePlace>,
-    /// Absent without a target.
+    /// `None` if the leader has no target.
     #[serde(flatten)]
     pub(crate) drain: Option<DrainState>,
 }
@@ -27,7 +32,7 @@ pub(crate) struct ArchiveReport {
 /// Where the leader writes the archive.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ArchivePlace {
-    /// The key of its target.
+    /// The hash that identifies the leader's target.
     pub(super) target: String,
     pub(super) timeline: Option<String>,
     pub(super) disk: Option<String>,
@@ -39,11 +44,11 @@ pub(super) struct ArchivePlace {
 pub(super) struct SharedReceipts {
     /// The last entry of the leader's oldest receipt.
     pub(super) oldest: Option<u64>,
-    /// One receipt a line, in JSON.
+    /// One receipt per line, in JSON.
     pub(super) lines: String,
 }
 
-/// Whether a leader that stops needs its followers for a while.
+/// Tells followers whether a stopping leader still needs them for a majority.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct DrainState {
     #[serde(rename = "needs_copy")]

@@ -1,4 +1,17 @@
-//! The archive's settings, and the state that its thread shares with the other threads.
+//! The settings of an archive (the Raft log at a backup target), and the state that the archiver
+//! thread shares with other threads.
+//!
+//! The backup thread uses this state to decide whether a backup is due and whether retention may
+//! delete one. `/status` and `/metrics` derive their alarms and gauges from it.
+//!
+//! Terms used here:
+//!
+//! * The *catalogue* lists all backups at the target. The *index* lists the backups and log files
+//!   of one *timeline*, which is one cluster's sequence of entries.
+//! * A *break* is a load (which replaced the database) or a gap. The log cannot be replayed across
+//!   it.
+//! * *Verification* checks that a backup plus the log reproduces the next backup.
+//! * The *daily check* looks for files that the target has lost.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -30,22 +43,22 @@ const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify w
 pub(crate) struct ArchiveStatus {
     /// Where the archive is.
     pub(super) settings: Option<ArchiveSettings>,
-    /// The index as it is stored. `None` unless this node writes the archive.
+    /// The index as it is stored at the target. `None` unless this node writes the archive.
     pub(super) index: Option<ArchiveIndex>,
     /// The backups in the catalogue with their timelines. `None` until the catalogue is read.
     pub(crate) backups: Option<Vec<(String, BaseBackup)>>,
-    /// The entry of the newest backup that retention has begun to remove.
+    /// The entry of the newest backup that retention has begun to delete together with its log.
     pub(super) retired: u64,
-    /// The later backups of the index that retention has begun to remove. Their log stays.
+    /// Later backups in the index that retention has begun to delete. Their log is kept.
     redundant: Vec<String>,
     /// The size of the database in the newest backup.
     pub(crate) newest_bytes: u64,
     /// A backup is running.
     pub(crate) is_backing_up: bool,
     pub(crate) has_backup_failed: bool,
-    /// A backup is gone, and the archive's thread has not looked for its index since.
+    /// A backup has disappeared, and the archiver has not yet checked that its index still exists.
     pub(crate) needs_index_check: bool,
-    /// A sync has missed a log file, and no check has run since.
+    /// A sync has found a log file missing, and no check has run since.
     pub(crate) has_missed_file: bool,
     /// The name of a backup that was the newest when it was found in cold storage.
     pub(crate) cold_backup: Option<String>,
@@ -53,36 +66,38 @@ pub(crate) struct ArchiveStatus {
     pub(super) cold_log: Option<(String, u64)>,
     /// Set while the user declares that the target is new, emptied or swapped.
     pub(crate) acceptance: Option<Acceptance>,
-    /// That declaration has made the archive begin a new timeline.
+    /// Whether `acceptance` has made the archive begin a new timeline.
     pub(crate) has_started_over: bool,
-    /// The target's label, for advice.
+    /// The target's label, used in suggested commands.
     pub(crate) label: String,
-    /// Somebody waits for the newest entries to be sent.
+    /// A caller is waiting for the newest entries to be uploaded.
     pub(crate) is_awaited: bool,
-    /// The node has got the signal to stop.
+    /// The node has received the signal to stop.
     pub(super) is_stopping: bool,
-    /// The stopping leader waits for the archive.
+    /// The leader is stopping and waits for the archive to catch up.
     pub(crate) is_draining: bool,
-    /// Identifies the target among the nodes.
+    /// A hash that identifies the target in messages between nodes.
     pub(crate) key: String,
+    /// A longer lag than this raises the alarm.
     pub(super) lag_max: Duration,
     /// The last entry in the archive.
     pub(crate) archived: u64,
     /// The node's applied entry at the last check.
     pub(super) applied: u64,
-    /// Since when entries have been waiting, or the target has not answered.
+    /// Since when entries have been waiting for their upload, or the target has not responded.
     pub(super) behind_since: Option<Instant>,
     pub(crate) error: Option<String>,
-    /// Why the last proof could not be tried.
+    /// The reason why the last verification could not run.
     pub(super) unproven: Option<String>,
-    /// The end of the last run, which the stored index may not have yet.
+    /// The number after that of the last small log file. The stored index may be behind this.
     pub(super) pieces_end: u32,
     pub(super) receipts: LogReceipts,
-    /// This leader's last daily check, with its timeline.
+    /// The result of this leader's last daily check, with the name of its timeline.
     pub(super) new_check: Option<(String, ArchiveCheck)>,
-    /// The timeline that this leader could not continue, until a check has looked for it.
+    /// The timeline that this leader could not continue. It is cleared once a check has looked for
+    /// it.
     pub(crate) former_timeline: Option<String>,
-    /// The identity of the disk that has the open archive.
+    /// The id of the disk that holds the open archive.
     disk: Option<String>,
 }
 
@@ -113,7 +128,7 @@ impl ArchiveStatus {
         Some(own.map(|(_, base)| base.clone()).collect())
     }
 
-    /// Whether the index has this backup, and retention has not begun to remove it.
+    /// Whether the index lists this backup, and retention has not begun to delete it.
     pub(super) fn lists(&self, base: &BaseBackup) -> bool {
         let is_it = |backup: &BaseBackup| backup.name == base.name && backup.start == base.start;
         self.index.iter().flat_map(|index| &index.bases).any(is_it)
@@ -121,7 +136,7 @@ impl ArchiveStatus {
             && !self.redundant.contains(&base.name)
     }
 
-    /// Records the disk of a newly opened archive, and the timeline that was on it before.
+    /// Records the disk of a newly opened archive, and the timeline that was on that disk before.
     pub(super) fn note_opening(&mut self, former: Option<String>, disk: Option<String>) {
         if former.is_some() || self.disk != disk {
             (self.former_timeline, self.disk) = (former, disk);
@@ -136,13 +151,13 @@ impl ArchiveStatus {
         self.index.as_ref().map(|index| index.timeline.clone())
     }
 
-    /// Whether the timeline will be known in a moment. A backup without one is of no use to the
-    /// log.
+    /// Whether the archive is still being opened, so that its timeline will be known shortly. A
+    /// backup that is taken without a timeline cannot be continued by the log.
     pub(crate) fn is_opening(&self) -> bool {
         self.index.is_none() && self.error.is_none()
     }
 
-    /// Whether the index may be out of reach.
+    /// Whether the index at the target may be unreachable.
     pub(crate) fn is_closed(&self) -> bool {
         self.index.is_none() || self.needs_index_check
     }
@@ -154,7 +169,7 @@ impl ArchiveStatus {
         has_backup && self.archived >= entry
     }
 
-    /// What a follower needs to know of this archive.
+    /// Builds the leader's response to a follower's request.
     pub(crate) fn report(&self, question: &ArchiveQuestion) -> ArchiveReport {
         let place = ArchivePlace {
             target: self.key.clone(),
@@ -165,22 +180,24 @@ impl ArchiveStatus {
         ArchiveReport { archived: Some(self.archived), place: Some(place), drain: None }
     }
 
-    /// Whether the node cannot read the log that it writes.
+    /// Whether the node has no secret key for the encrypted log that it writes.
     pub(crate) fn lacks_identity(&self) -> bool {
         self.settings.as_ref().is_some_and(|settings| settings.keys.lack_identity())
     }
 
-    /// Whether no backup lies behind the last break, so that the newest entries cannot be restored.
+    /// Whether there is no usable backup after the last break, so that the newest entries cannot be
+    /// restored.
     pub(crate) fn needs_backup(&self) -> bool {
         let Some(index) = &self.index else { return false };
-        // A restore starts from the newest backup, so those before a cold one do not count.
+        // A restore starts from the newest backup, so backups older than one in cold storage do not
+        // count.
         let newest_first = self.backups.iter().flatten().rev();
         !newest_first
             .take_while(|(_, base)| !self.is_cold(index, base))
             .any(|(timeline, base)| *timeline == index.timeline && self.is_enough(index, base))
     }
 
-    /// Whether a backup is intact, and no break or loss calls for a later one.
+    /// Whether this backup is intact, and no break, loss or cold file requires a later one.
     fn is_enough(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
         let is_behind = |it: &ArchiveLoss| base.entry() >= it.found_entry && base.name != it.file;
         base.entry() >= needed(index)
@@ -196,7 +213,7 @@ impl ArchiveStatus {
                 .is_some_and(|(timeline, last)| *timeline == index.timeline && base.entry() < *last)
     }
 
-    /// The last daily check, also if it is not stored yet.
+    /// The result of the last daily check, even if it is not saved in the index yet.
     pub(crate) fn check(&self) -> Option<&ArchiveCheck> {
         let index = self.index.as_ref()?;
         let new = self.new_check.as_ref().filter(|(timeline, _)| *timeline == index.timeline);
@@ -240,7 +257,8 @@ impl ArchiveStatus {
         Some(self.check()?.describe(loss, self.index.as_ref()?))
     }
 
-    /// The new backup may take only seconds, and a monitor must not miss that moments are lost.
+    /// The alarm for recently lost files. It outlasts the new backup, which may take only seconds,
+    /// because monitoring must not miss that some points in time can no longer be restored.
     fn loss_alarm(&self) -> Option<String> {
         let (check, index) = (self.check()?, self.index.as_ref()?);
         let recent = || check.losses.iter().filter(|loss| loss.is_recent);
@@ -257,8 +275,8 @@ impl ArchiveStatus {
         Some(format!("{LOST}: {}{others}. {next}", check.describe(loss, index)))
     }
 
-    /// Asks whether retention may remove a backup. Restores and the next proof need the newest one
-    /// that the index has.
+    /// Returns true if retention must keep this backup, because restores and the next verification
+    /// need the newest backup in the index. Otherwise records that the backup is being deleted.
     pub(crate) fn refuses_removal(&mut self, name: &str) -> bool {
         let Some(index) = &self.index else { return false };
         if index.bases.last().is_some_and(|newest| newest.name == name) {
@@ -270,7 +288,8 @@ impl ArchiveStatus {
         false
     }
 
-    /// Asks whether retention may remove a backup whose moments must stay.
+    /// Like `refuses_removal`, for a backup whose points in time must remain restorable. Returns
+    /// true unless the log can reproduce it from an earlier backup.
     pub(crate) fn refuses_redundant(&mut self, name: &str) -> bool {
         let Some(index) = &self.index else { return true };
         if !index.is_redundant(name, self.archived) {
@@ -281,8 +300,9 @@ impl ArchiveStatus {
         false
     }
 
-    /// Whether a backup must not be skipped although the pages are those of the newest backup. Only
-    /// a new backup lets old log expire, and only a new proof ends the alarm of a failed one.
+    /// Whether a scheduled backup must be taken even if the pages equal those of the newest backup.
+    /// Only a new backup lets old log expire, and only a new verification clears the alarm of a
+    /// failed one.
     pub(crate) fn wants_backup(&self) -> bool {
         let copied = self.backups.iter().flatten().last().map_or(0, |(_, base)| base.entry());
         self.needs_backup()
@@ -295,14 +315,14 @@ impl ArchiveStatus {
         matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
     }
 
-    /// The newest proof that was tried, with the name of its backup.
+    /// The newest verification that was attempted, with the name of its backup.
     fn proof(&self) -> Option<(&str, &Proof)> {
         let mut bases = self.index.as_ref()?.bases.iter().rev();
         let tried = bases.find(|base| base.proof != Proof::Untried)?;
         Some((&tried.name, &tried.proof))
     }
 
-    /// Whether a proof has failed because this backup is damaged.
+    /// Whether a verification has failed because this backup is damaged.
     pub(crate) fn has_failed_proof(&self, name: &str) -> bool {
         self.index.iter().any(|index| ArchiveDamage::has_failed_proof(index, name))
     }
@@ -323,7 +343,8 @@ impl ArchiveStatus {
         self.behind_since.map(os::since).unwrap_or_default()
     }
 
-    /// Says which moments were lost, and why the archive does not protect the newest writes.
+    /// Describes which points in time were lost, and why the archive does not protect the newest
+    /// writes.
     pub(crate) fn alarm(&self) -> Option<String> {
         let all = [self.lost_moments(), self.write_alarm()];
         all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
@@ -334,7 +355,7 @@ impl ArchiveStatus {
         all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
     }
 
-    /// Like [`Self::alarm`], without the moments that are lost.
+    /// Like [`Self::alarm`], without the lost points in time.
     pub(crate) fn write_alarm(&self) -> Option<String> {
         if let Some((_, Proof::Failed(why))) = self.proof() {
             return Some(format!("the archive has failed its proof: {why}"));
@@ -389,15 +410,16 @@ impl ArchiveStatus {
     }
 }
 
-/// The earliest entry from which the log reaches the newest one.
+/// The earliest entry that a backup must have for the log to lead from it to the newest entry.
 fn needed(index: &ArchiveIndex) -> u64 {
     index.breaks.last().map_or(0, |found| found.last).max(index.expired)
 }
 
 #[derive(Clone)]
 pub(crate) struct ArchiveSettings {
-    /// The interval at which entries are sent.
+    /// The interval at which entries are uploaded.
     pub(crate) every: Duration,
+    /// Whether each new backup is verified against the previous backup plus the log.
     pub(crate) proves: bool,
     /// Whether the log is removed together with its backups.
     pub(crate) expires: bool,
@@ -405,7 +427,7 @@ pub(crate) struct ArchiveSettings {
     pub(crate) min_free: os::FreeMargin,
     pub(crate) address: BackendConfig,
     pub(crate) keys: EncryptionKeys,
-    /// Its position among the node's archives.
+    /// The position of this archive among the node's archives.
     pub(crate) number: usize,
 }
 

@@ -1,5 +1,16 @@
-//! The `archive` thread. On the leader it sends the log and starts proofs. On a follower it learns
-//! how much of the log the node must keep in case it becomes the leader.
+//! The `archive` thread, which uploads the Raft log to one backup target. Every node runs one for
+//! each target that has an archive.
+//!
+//! On the leader, each tick uploads new entries when they are due, updates the archive's index from
+//! the catalogue (the list of backups), and deletes expired log files. After a new backup it starts
+//! a *verification* on another thread, which checks that the previous backup plus the log
+//! reproduces the new backup.
+//!
+//! On a follower, the thread polls the leader for its progress, because the node must keep all
+//! unarchived entries in case it becomes the leader.
+//!
+//! An error never ends the thread. It is published in the shared status, and the work is retried
+//! after a pause.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -38,25 +49,27 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// An upload that takes longer raises the alarm, because a target that hangs reports no error.
 const SEND_MAX: Duration = Duration::from_mins(1);
 
-/// How long a stopping node tries to send its last entries.
+/// How long a stopping node tries to upload its last entries.
 const LAST_SEND_MAX: Duration = Duration::from_secs(5);
 
-/// First pause after a proof that could not be tried. It grows, as each attempt downloads a backup.
+/// First pause after a verification that could not run. The pause grows, because each attempt
+/// downloads a backup.
 const PROOF_RETRY: Duration = Duration::from_mins(10);
 
-/// The folder in the data directory in which a proof builds its database.
+/// The subdirectory of the data directory in which a verification builds its database.
 const PROOF_FOLDER: &str = "proof";
 
-/// Disk space for a proof besides the database: its WAL and one detached body.
+/// Disk space that a verification needs in addition to the database: the WAL and the body of one
+/// large entry.
 const PROOF_BYTES: u64 = 256 << 20;
 
-/// A running proof and its two backups.
+/// The thread of a running verification, and the older and newer backup that it compares.
 type RunningProof = (JoinHandle<Result<(), ArchiveError>>, [BaseBackup; 2]);
 
 struct Archiver {
     settings: ArchiveSettings,
     store: ArchiveStore,
-    /// The backend of the backups. Only it notices a disk that is full or not mounted.
+    /// The backend for the backups. Unlike `store`, it notices a disk that is full or not mounted.
     target: Box<dyn StorageBackend>,
     lookup: TimelineLookup,
     node: Handle,
@@ -65,7 +78,7 @@ struct Archiver {
     folder: PathBuf,
     stop: Stop,
     writer: Option<ArchiveWriter>,
-    /// When a leader next sends entries, or a follower next asks the leader for its progress.
+    /// When a leader next uploads entries, or a follower next polls the leader.
     due: Instant,
     /// The end of the pause after an error.
     retry_at: Instant,
@@ -73,14 +86,16 @@ struct Archiver {
     prove_at: Instant,
     proof_pause: Duration,
     receipts: LogReceipts,
-    /// A backup whose proof needs a key that this node lacks.
+    /// A backup whose verification needs a key that this node does not have.
     locked: Option<String>,
-    /// The timeline whose index came back garbled. Nothing is sent while it does.
+    /// The timeline whose index was garbled when it was read back. Nothing is uploaded while that
+    /// persists.
     garbled: Option<String>,
     progress: ArchiveProgress,
 }
 
-/// Starts the thread, if there is an archive. `folder` is the data directory.
+/// Starts the thread, or returns `None` if the target has no archive. The thread first waits for
+/// `probed`, which opens once the backup thread has probed the target.
 pub(crate) fn start(
     status: &SharedArchiveStatus,
     folder: &Path,
@@ -140,7 +155,7 @@ impl Archiver {
     }
 
     fn run(&mut self, sleeper: &Sleeper) {
-        // A crash may have left it.
+        // A crash may have left this directory behind.
         fs::remove_dir_all(self.proof_folder()).ok();
         loop {
             self.tick();
@@ -164,8 +179,8 @@ impl Archiver {
         if let Err(why) = self.send() {
             log::info!("the last entries are left to the next leader's archive: {why}");
         }
-        // Retention may have removed a backup since the last tick. The expired log is left to the
-        // next leader, because removing it can take long.
+        // Retention may have deleted a backup since the last tick. The expired log is left to the
+        // next leader, because deleting it can take a long time.
         if is_ready_leader(&self.node)
             && let Err(why) = self.follow_catalogue()
         {
@@ -182,6 +197,7 @@ impl Archiver {
         }
     }
 
+    /// Saves the last daily check and the catalogue's changes in the archive's index.
     fn follow_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         if let Some(check) = self.status.with(|status| status.unsaved_check(&writer.saved)) {
@@ -196,7 +212,7 @@ impl Archiver {
     fn tick(&mut self) {
         let (is_leading, term) = (is_ready_leader(&self.node), self.node.term());
         if !is_leading && self.status.with(|status| status.is_stopping) {
-            // The writer stays for the last upload, because the successor may be stopping too.
+            // Keep the writer for the final upload, because the new leader may be stopping too.
             return;
         }
         self.writer.take_if(|writer| !is_leading || writer.term != term);
@@ -231,7 +247,7 @@ impl Archiver {
         });
     }
 
-    /// Publishes the state, and lets the node drop the archived entries.
+    /// Updates the shared status, and lets the node drop the archived entries.
     fn publish(&self) {
         let (writer, applied) = (self.writer.as_ref(), self.node.progress().1);
         let archived = self.status.with(|status| {
@@ -253,6 +269,7 @@ impl Archiver {
         self.progress.note(self.settings.number, archived, &self.node);
     }
 
+    /// On a follower, asks the leader how far the archive has got.
     fn follow(&mut self) {
         if os::now() < self.due || self.status.with(|status| status.behind_since.is_none()) {
             return;
@@ -271,7 +288,8 @@ impl Archiver {
         {
             self.lookup.use_disk(place.disk.as_deref());
             self.lookup.remember(timeline);
-            // A follower that has caught up asks no more, so it takes all receipts first.
+            // A follower that has caught up stops polling, so it must fetch all receipts before it
+            // records the progress.
             if !self.receipts.copy(timeline, &place.receipts.unwrap_or_default()) {
                 self.due = os::now();
                 return;
@@ -286,6 +304,7 @@ impl Archiver {
         }
     }
 
+    /// Does one round of the leader's work, and opens the archive first if necessary.
     fn lead(&mut self) -> Result<(), ArchiveWriteError> {
         if self.writer.is_none() {
             self.target.check()?;
@@ -295,7 +314,7 @@ impl Archiver {
             self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index)?;
             self.status.with(|status| status.needs_index_check = false);
         }
-        // This comes first, because it can free disk space at a full target.
+        // Update the index before uploading, because that can free space at a full target.
         let updated = self.update_index();
         let archived = self.writer.as_ref().map_or(0, |it| it.archived);
         if os::now() >= self.due || self.node.has_load_after(archived) {
@@ -326,12 +345,13 @@ impl Archiver {
         let former = former.filter(|it| disk.is_none() || remembered.as_ref() == Some(it));
         let former = former.filter(|former| !self.lookup.is_elsewhere(&self.store, former));
         self.status.with(|it| it.note_opening(former, disk));
-        // The leader before may have ended in the middle of that.
+        // The previous leader may have stopped before it had deleted the small files that it
+        // merged.
         writer.remove_pieces(None);
         Ok(writer)
     }
 
-    /// Sends all entries that are applied now.
+    /// Uploads all entries that are applied now.
     fn send(&mut self) -> Result<(), ArchiveWriteError> {
         let (began, (applied, lineage)) = (os::now(), self.node.lineage());
         while let Some(writer) = self.writer.as_mut().filter(|it| it.archived < applied) {
@@ -340,8 +360,8 @@ impl Archiver {
             if let Some(free) = free.filter(|free| *free < self.settings.min_free.bytes()) {
                 return Err(ArchiveWriteError::Full { target: self.target.describe(), free });
             }
-            // A disk may have been unmounted, also behind a command. A bucket cannot be, and there
-            // the check would cost a request.
+            // A disk may have been unmounted, even behind a command backend. A bucket cannot be
+            // unmounted, and there the check would cost a request.
             if free.is_some() || self.settings.address.kind == "exec" {
                 writer.check_index()?;
             }
@@ -349,7 +369,8 @@ impl Archiver {
             self.publish();
         }
         self.writer.as_mut().map_or(Ok(()), |writer| writer.note_lineage(lineage))?;
-        // These files may be the last. Only the index can tell a reader that they are lost.
+        // These files may be the last ones, and only the index can tell a reader that they are
+        // lost.
         if self.status.with(|it| it.is_awaited || it.is_stopping) && is_ready_leader(&self.node) {
             self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)?;
         }
@@ -357,7 +378,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Brings the index up to date with the backups and the proof, and removes the expired log.
+    /// Records new backups and a finished verification in the index, and deletes the expired log.
     fn update_index(&mut self) -> Result<(), ArchiveWriteError> {
         if self.status.with(|status| status.backups.is_none()) {
             return Ok(());
@@ -371,7 +392,7 @@ impl Archiver {
             let pause = std::mem::replace(&mut self.proof_pause, PROOF_RETRY);
             match thread.join().unwrap_or_else(panicked) {
                 Ok(()) => writer.note_proof(&pair[1], Proof::Passed),
-                // Retention may have removed the older backup during the proof.
+                // Retention may have deleted the older backup during the verification.
                 Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
                 Err(ArchiveError::Damaged(why)) => writer.note_proof(&pair[1], Proof::Failed(why)),
                 Err(why) if why.is_locked() => {
@@ -409,7 +430,8 @@ impl Archiver {
         let (bytes, left) =
             (self.status.with(|status| status.newest_bytes), self.settings.min_free.bytes());
         let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
-        // The proof waits for the end of an outage. The log must report one at once.
+        // A verification waits for an outage of the target to end, unlike an upload, which must
+        // report the outage immediately.
         let address = self.settings.address.waiting();
         let store = ArchiveStore::new(&address, self.settings.keys.clone(), &self.stop)
             .map_err(io::Error::other)?;
@@ -487,7 +509,7 @@ mod tests {
         assert_eq!(stored(), backups);
 
         catalogue(&backups[1..]);
-        // No tick may see the change before the stop does.
+        // Delay the next tick, so that only the shutdown sees the change.
         archiver.retry_at = os::now() + Duration::from_hours(24);
         drop(Worker::spawn("archive", Duration::MAX, move |it| archiver.run(it)).unwrap());
         assert_eq!(stored(), backups[1..]);

@@ -1,18 +1,20 @@
-//! Opens the archive on the leader, and tells a target that is away from one that has none yet.
+//! Finds the cluster's timeline (its sequence of archived entries) at a target when a leader opens
+//! the archive, and distinguishes an unavailable target from a new one.
 //!
-//! A bare mount point, or a command that hides its errors, looks like an empty target. So each
-//! node remembers the cluster's timeline, and a leader that does not find it waits for it.
-//! In a folder, what it remembers belongs to one disk.
+//! An unmounted disk, or a command backend that hides its errors, looks like an empty target. Each
+//! node therefore remembers the name of the cluster's timeline, and a leader that does not find
+//! that timeline waits for up to an hour before it begins a new one. For a directory, the name is
+//! remembered separately for each disk.
 //!
 //! The leader does not wait if the target is certainly empty. An index is a file `*.index`.
 //!
 //! | target | is certainly empty if |
 //! |---|---|
-//! | a folder | the folder `NAME.log` exists, without an index |
+//! | a directory | the directory `NAME.log` exists, without an index |
 //! | a bucket, or a command with `list` | its listing shows no index |
 //! | a command without `list` | `NAME.log.timelines` holds one empty line |
 //!
-//! Otherwise the user ends the wait with an [`Acceptance`].
+//! Otherwise the user can end the wait with an [`Acceptance`].
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -32,36 +34,40 @@ use crate::util::advice::advice;
 use crate::util::hex;
 use crate::util::stop::Stop;
 
-/// How long a leader waits. It covers the restart of a file server. A new disk or an emptied
-/// bucket must get an archive even if nobody reads the alarm.
+/// How long a leader waits for a missing timeline. This covers the restart of a file server. The
+/// wait is bounded because a new disk or an emptied bucket must get an archive even if no operator
+/// sees the alarm.
 const AWAY_MAX: Duration = Duration::from_hours(1);
 
 const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
 
-/// The user's declaration that the target is not away, although the cluster's index is missing.
+/// The user's declaration that the target is available, although the cluster's index is missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Acceptance {
-    /// `backups add` of a directory. It does not give up a timeline that the directory lists.
+    /// Implied by `backups add` of a directory. It does not abandon a timeline that the directory
+    /// still lists.
     Implied,
-    /// `backups accept`.
+    /// Stated with `backups accept`.
     Stated,
 }
 
 pub(super) struct TimelineLookup {
-    /// Identifies the target without showing its settings.
+    /// A hash that identifies the target without revealing its settings.
     pub(super) key: String,
+    /// What this node has persisted about the target.
     memory: TargetFacts,
-    /// The same for the disk with this identity, if the folder has one.
+    /// The id of the directory's disk, if it has one, and what this node has persisted about that
+    /// disk.
     on_disk: Option<(String, TargetFacts)>,
-    /// The data directory.
     folder: PathBuf,
-    /// The target's label, for advice.
+    /// The target's label, used in suggested commands.
     label: String,
     acceptance: Option<Acceptance>,
     status: SharedArchiveStatus,
-    /// The directory is on the disk of the data, although the cluster has had another disk there.
+    /// The directory is on the same disk as the data, although the cluster had a separate disk
+    /// mounted there before.
     lacks_disk: bool,
-    /// The last lookup has found a timeline of this cluster in the target's list.
+    /// Whether the last lookup found a timeline of this cluster in the target's list.
     has_own_list: bool,
     /// The timeline that the user has just declared to be elsewhere.
     given_up: Option<String>,
@@ -69,7 +75,7 @@ pub(super) struct TimelineLookup {
 }
 
 impl TimelineLookup {
-    /// `target` is the target's description, and `folder` the data directory.
+    /// `target` is the description of the target.
     pub(super) fn new(settings: &ArchiveSettings, target: &str, folder: &Path) -> Self {
         let mut sub = settings.address.sub.clone();
         let address = json!([target, sub.take("command"), sub.take("endpoint")]);
@@ -89,7 +95,7 @@ impl TimelineLookup {
         }
     }
 
-    /// Says which disk the next calls are about.
+    /// Selects the disk to which the following calls refer.
     pub(super) fn use_disk(&mut self, disk: Option<&str>) {
         if self.on_disk.as_ref().map(|(id, _)| id.as_str()) != disk {
             self.on_disk = disk.map(|id| {
@@ -107,9 +113,9 @@ impl TimelineLookup {
             && self.memory.get(TargetFact::OwnDisk).is_some();
     }
 
-    /// Whether the timeline that this node wrote before is in another directory, and so is not
-    /// lost. Directories without an identity are told apart by their lists of timelines, once the
-    /// user has accepted a swap.
+    /// Whether `former`, the timeline that this node wrote before, is in another directory and is
+    /// therefore not lost. Once the user has accepted a swap, directories without a disk id are
+    /// distinguished by their lists of timelines.
     pub(super) fn is_elsewhere(&mut self, store: &ArchiveStore, former: &str) -> bool {
         let lacks_former = |listed: Vec<String>| listed.iter().all(|name| name != former);
         self.given_up.take().is_some_and(|given_up| given_up == former)
@@ -118,7 +124,8 @@ impl TimelineLookup {
                 && store.timelines().is_ok_and(lacks_former)
     }
 
-    /// The timeline that the cluster had on this disk. A folder without identity may be any disk.
+    /// The timeline that the cluster had on the selected disk. A directory without a disk id may be
+    /// any disk, so the target's last timeline is returned for it.
     pub(super) fn remembered(&self) -> Option<String> {
         let facts = self.on_disk.as_ref().map_or(&self.memory, |(_, facts)| facts);
         facts.get(TargetFact::Timeline).map(str::to_owned)
@@ -134,14 +141,15 @@ impl TimelineLookup {
     }
 
     /// Returns the index of the newest timeline whose name has this prefix, or `None` if a new
-    /// timeline may begin.
+    /// timeline may begin. Fails while the leader must wait for the target.
     pub(super) fn find(
         &mut self,
         store: &ArchiveStore,
         prefix: &str,
     ) -> Result<Option<ArchiveIndex>, ArchiveError> {
         let is_own = |name: &String| name.starts_with(prefix);
-        // A list that exists but is not handed out must not count as an empty one.
+        // Open the list first, so that a list that exists but cannot be read does not count as
+        // empty.
         let has_list = || store.open(&store.path(TIMELINES)).map(|file| file.is_some());
         let had_list = has_list()?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
@@ -164,7 +172,7 @@ impl TimelineLookup {
             self.status.with(|log| log.has_started_over = true);
             return Ok(None);
         }
-        // The list is read again, because the target may have gone since it was first read.
+        // Read the list again, because the target may have become unavailable since the first read.
         let is_dropped =
             had_list && listed.is_none() && has_list()? && !store.timelines()?.contains(&timeline);
         if is_dropped

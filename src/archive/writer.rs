@@ -1,11 +1,19 @@
-//! Writes one run of an archive: sends entries, keeps the index, and removes expired files.
+//! Writes the archive on the leader: uploads Raft log entries to a target, maintains the index (the
+//! file that lists a timeline's backups and log files), and deletes expired files.
 //!
-//! Each step can be repeated after an error. A body is stored before its entry, a run is in the
-//! index before its first file, and a break or a setback is in the index before the entries behind
-//! it.
+//! The archiver thread opens one `ArchiveWriter` for each period of leadership. Each writer has a
+//! separate *run*, a numbered series of log files, so a deposed leader cannot overwrite its
+//! successor's files.
 //!
-//! No log file is replaced, because a bucket may keep and bill every version. An entry is sent in
-//! a piece at once, and a second time when the pieces are merged.
+//! No log file is ever replaced, because a bucket may keep and bill every version. An entry is
+//! uploaded immediately in a small file, and a second time when the small files are merged.
+//!
+//! Each step can be repeated after an error, because of this order:
+//!
+//! * A detached body (the content of a large entry) is stored before its entry.
+//! * A run is in the index before its first file is stored.
+//! * A *break* (a load or a gap, across which the log cannot be replayed) or a backward step of the
+//!   clock is in the index before the entries after it are stored.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,22 +39,23 @@ use crate::util::sort;
 use crate::util::stop::Stop;
 use crate::{memory, os};
 
-/// Pieces are merged once they have this many unpacked bytes.
+/// Small files are merged once they hold this many uncompressed bytes.
 const FULL_BYTES: usize = 1 << 20;
 
-/// A backlog is sent in files of about this size, which bounds the memory of writer and readers.
+/// A backlog is uploaded in files of about this size, which bounds the memory of the writer and of
+/// readers.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// The index is saved after this many files. Readers find the others by trying their names.
+/// The index is saved after this many files. Readers find later files by trying their names.
 const FILES_PER_INDEX: usize = 16;
 
-/// In a bucket, a save takes six requests. So it happens only once between two merges.
+/// In a bucket, a save needs six requests, so it happens only once between two merges.
 const FILES_PER_INDEX_IN_BUCKET: usize = 33;
 
-/// Files that are removed in one step, so that sending never waits long.
+/// Maximum number of files that are deleted in one step, so that uploads never wait long.
 const REMOVED_AT_ONCE: usize = 64;
 
-/// How long a new leader waits for its own writer before it tries again.
+/// How long a new leader waits for its writer thread to apply the log before it tries again.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Bounds of the pause between two checks of the index. With a file every 10 s, the saves of
@@ -54,11 +63,11 @@ const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(6);
 
-/// Files in which a new leader looks for the last time. A file has none after an idle restart, or
-/// if an older release has encrypted it.
+/// The number of files in which a new leader looks for the time of the last entry. A file has no
+/// time after an idle restart, or if an older release has encrypted it.
 const FILES_SEARCHED_MAX: usize = 16;
 
-/// Consecutive entries, unpacked.
+/// Consecutive entries, encoded but not compressed.
 #[derive(Clone, Default)]
 struct EntryBuffer {
     bytes: Vec<u8>,
@@ -80,28 +89,29 @@ pub(super) struct ArchiveWriter {
     opened_at: Instant,
     /// The writer's age and last entry when it last read the index back.
     checked: (Duration, u64),
-    /// It must give way to a new writer, which continues from the target's index.
+    /// Set if this writer must be replaced by a new one, which continues from the target's index.
     pub(super) is_orphaned: bool,
     pub(super) index: ArchiveIndex,
-    /// The index as the target has it.
+    /// The index as it is stored at the target.
     pub(super) saved: ArchiveIndex,
     /// The last entry that the target has, or that a recorded gap covers.
     pub(super) archived: u64,
-    /// The last entry whose time was looked at, and that time.
+    /// The last entry whose time was examined, and that time.
     timed: DatedEntry,
-    /// The entries of the last run's pieces.
+    /// The entries in the small files that are not merged yet.
     open: EntryBuffer,
-    /// Whether an upload has failed since the last merge. Its file may have arrived after all.
+    /// Whether an upload has failed since the last merge. Its file may have been stored
+    /// nevertheless.
     has_failed_upload: bool,
-    /// The value of `index.expired` for which all files are removed.
+    /// The value of `index.expired` for which all expired files have been deleted.
     cleared: u64,
-    /// Backups that the catalogue has forgotten although they exist.
+    /// Backups that exist although the catalogue no longer lists them.
     uncatalogued: BTreeSet<String>,
     pub(super) receipts: LogReceipts,
 }
 
 impl ArchiveWriter {
-    /// Begins a run behind the last entry of this cluster's timeline, or begins a timeline.
+    /// Begins a run after the last entry of this cluster's timeline, or begins a new timeline.
     pub(super) fn open(
         store: &ArchiveStore,
         node: &Handle,
@@ -130,7 +140,7 @@ impl ArchiveWriter {
         if index.takeover.is_none() {
             index.takeover = takeover_of(node, store)?;
         }
-        // The last pieces of the leader before are never merged.
+        // The previous leader's last small files are never merged, so count them as they are.
         index.add_cost(index.runs.last().map_or(0, |run| run.files.len()), 0);
         index.begin_run(archived + 1, os::random_u64());
         let mut writer = Self {
@@ -159,16 +169,17 @@ impl ArchiveWriter {
         Ok(writer)
     }
 
-    /// Fails if the target has another index, with which readers may not find this run. A former
-    /// leader's upload can arrive late, and a disk can be exchanged.
+    /// Fails if the target has a different index, with which readers may not find this run. That
+    /// happens if a former leader's upload arrives late, or if the disk is exchanged.
     pub(super) fn check_index(&mut self) -> Result<(), ArchiveWriteError> {
         self.is_orphaned = !self.store.has_index(&self.saved)?;
         self.checked = (os::since(self.opened_at), self.archived);
         if self.is_orphaned { Err(ArchiveWriteError::Orphaned) } else { Ok(()) }
     }
 
-    /// Checks the index at pauses that double, because late uploads follow a change of leader.
-    /// An idle writer saves it instead, so that the loss of its last files would show.
+    /// Checks the index at doubling intervals, because late uploads are most likely just after a
+    /// change of leader. An idle writer saves the index instead, so that a loss of its last files
+    /// can be detected.
     pub(super) fn check_index_if_due(&mut self) -> Result<(), ArchiveWriteError> {
         let (age, archived) = self.checked;
         let is_idle = archived == self.archived && age > CHECK_PAUSE_MAX;
@@ -180,6 +191,7 @@ impl ArchiveWriter {
         }
     }
 
+    /// Stores the index if it has changed, after confirming that this writer's term still holds.
     pub(super) fn save(&mut self) -> Result<(), ArchiveWriteError> {
         if self.index == self.saved {
             return Ok(());
@@ -197,7 +209,8 @@ impl ArchiveWriter {
         Ok(())
     }
 
-    /// Stores one file with the next entries up to `last`, or records that they are gone.
+    /// Stores one file with the next entries up to `last`, or records a gap if the node no longer
+    /// has them.
     pub(super) fn send(&mut self, last: u64) -> Result<(), ArchiveWriteError> {
         let (mut all, mut piece) = (self.open.clone(), LogFileSummary::default());
         let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
@@ -210,7 +223,8 @@ impl ArchiveWriter {
                 if reached > self.archived {
                     break;
                 }
-                // The entries of a file are consecutive.
+                // The entries of a file must be consecutive, so merge the small files before the
+                // gap.
                 if !all.bytes.is_empty() {
                     self.merge(&all)?;
                 }
@@ -236,8 +250,9 @@ impl ArchiveWriter {
         self.put(&run.file(run.files.end), &all.bytes[self.open.bytes.len()..], &piece)?;
         self.run().files.end += 1;
         (self.archived, self.open) = (reached, all);
-        // The first file of a run, or behind a backup of everything, is recorded at once. Otherwise
-        // its loss would look like an idle cluster.
+        // Save the index immediately for the first file of a run, and for the first file after a
+        // backup that covered the whole log. Otherwise the loss of that file would look like an
+        // idle cluster.
         let is_first = self.saved.runs.last().is_some_and(|run| run.files.end == 0)
             || self.saved.covered.is_some() && self.node.is_leader();
         let files =
@@ -259,13 +274,15 @@ impl ArchiveWriter {
         let stored =
             self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
         self.has_failed_upload |= stored.is_err();
-        // The file may have arrived after all. Then its name cannot be used again.
+        // The file may have been stored nevertheless, and an append-only target does not allow its
+        // name to be used again.
         self.is_orphaned |= stored.is_err() && self.store.is_append_only;
         self.receipts.note_file(name, summary, stored?);
         Ok(())
     }
 
-    /// Stores `all` as the file that replaces the pieces. It counts once the index names it.
+    /// Stores `all` as the merged file that replaces the small files. The merge takes effect once
+    /// the index lists that file.
     fn merge(&mut self, all: &EntryBuffer) -> Result<(), ArchiveWriteError> {
         let run = self.run().clone();
         self.put(&run.merged_file(run.files.start), &all.bytes, &all.summary)?;
@@ -286,8 +303,8 @@ impl ArchiveWriter {
         Ok(())
     }
 
-    /// Removes the pieces of the last merged file, and looks for them unless they are `known`. A
-    /// failure must not hold up the log.
+    /// Deletes the small files that went into the last merged file, and searches for them unless
+    /// they are `known`. A failure is only logged, because it must not hold up the archiving.
     pub(super) fn remove_pieces(&self, known: Option<&LogRun>) {
         if !self.store.removes {
             return;
@@ -299,7 +316,8 @@ impl ArchiveWriter {
             Some(pieces) => expiry::remove_files(&self.store, pieces),
             None => expiry::remove_pieces(&self.store, &last),
         };
-        // A later leader could have read an index that still names the pieces.
+        // Confirm leadership first, because a later leader could have read an index that still
+        // lists the small files.
         if confirm_lead(&self.node).is_ok_and(|term| term == self.term)
             && let Err(why) = remove()
         {
@@ -336,13 +354,15 @@ impl ArchiveWriter {
         self.save()
     }
 
-    /// Records a step of the clock, so that readers know of it without reading all the log.
+    /// Records a step of the clock in the index, so that readers learn of it without reading the
+    /// whole log.
     fn follow_time(&mut self, entry: &Entry) -> Result<(), ArchiveWriteError> {
         log_file::note_time(&mut self.index.clock, &mut self.timed, entry);
         if self.index.clock == self.saved.clock { Ok(()) } else { self.save() }
     }
 
-    /// Records the lineage of an archived state, if it has a new term range or new ancestors.
+    /// Records the lineage (the ancestry of the data) of an archived state in the index, if it has
+    /// a new term range or new ancestors.
     pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), ArchiveWriteError> {
         let id = |it: &Lineage| it.term_ranges.last().map(|last| (last.term, last.id));
         if id(&lineage) != id(&self.index.lineage)
@@ -353,8 +373,8 @@ impl ArchiveWriter {
         if self.index.lineage == self.saved.lineage { Ok(()) } else { self.save() }
     }
 
-    /// Adds the catalogue's new backups to the index, and forgets the removed ones. `retired` is
-    /// the entry of the newest backup that retention has removed.
+    /// Adds the catalogue's new backups to the index, and drops the deleted ones. `retired` is the
+    /// entry of the newest backup that retention has deleted.
     pub(super) fn follow_catalogue(
         &mut self,
         backups: &[BaseBackup],
@@ -363,7 +383,7 @@ impl ArchiveWriter {
         let names =
             |all: &[BaseBackup]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
         for backup in backups {
-            // The name of a removed backup may be used again, also for the same entry.
+            // The name of a deleted backup may be reused, even for the same entry.
             let is_it = |base: &BaseBackup| {
                 let digests = base.sha256.as_ref().zip(backup.sha256.as_ref());
                 base.name == backup.name
@@ -386,7 +406,7 @@ impl ArchiveWriter {
         if self.index.bases == self.saved.bases { Ok(()) } else { self.save() }
     }
 
-    /// Records the result of a proof. [`Self::follow_catalogue`] saves it.
+    /// Records the result of verifying the backup `new`. [`Self::follow_catalogue`] saves it.
     pub(super) fn note_proof(&mut self, new: &BaseBackup, proof: Proof) {
         if let Some(base) = self.index.bases.iter_mut().find(|base| *base == new) {
             if let Proof::Failed(why) = &proof {
@@ -396,15 +416,16 @@ impl ArchiveWriter {
         }
     }
 
-    /// Removes some files that hold only expired entries.
+    /// Deletes a limited number of files that hold only expired entries.
     pub(super) fn remove_expired(&mut self) -> Result<(), ArchiveWriteError> {
         let expired = self.saved.expired;
         if self.cleared == expired {
             return Ok(());
         }
-        // Where others remove the files, each step would only cost a version of the index.
+        // If another program deletes the files, small steps would only add versions of the index.
         let most = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
-        // Without the receipt, each new leader would download several files to learn this.
+        // Consult the receipt of the oldest file first. Otherwise each new leader would download
+        // several files to learn that nothing has expired.
         if self.index.file(0).is_some_and(|oldest| self.receipts.ends_after(&oldest, expired))
             || expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most
         {
@@ -414,7 +435,7 @@ impl ArchiveWriter {
     }
 }
 
-/// Describes the last takeover of this node's cluster, if there was one.
+/// Describes the last takeover (manual failover) of this node's cluster, if there was one.
 fn takeover_of(
     node: &Handle,
     store: &ArchiveStore,
@@ -430,12 +451,12 @@ fn takeover_of(
     }))
 }
 
-/// Whether the target returns something else than an index under its name.
+/// Whether the target returns something other than an index under the index's name.
 pub(super) fn is_garbled(store: &ArchiveStore, timeline: &str) -> Result<bool, ArchiveError> {
     Ok(matches!(store.stored_index(timeline)?, Err(ArchiveDamage::File(_, FileDefect::Checksum))))
 }
 
-/// The last time that a timeline has up to the entry `archived`, or 0.
+/// The time of the timeline's last dated entry up to `archived`, or 0 if it is unknown.
 fn last_time(
     store: &ArchiveStore,
     index: &ArchiveIndex,
@@ -466,7 +487,7 @@ fn resume(
             Err(why) => log::error!("{why}: its entries are sent again if this node has them"),
         }
     }
-    // A target that was away meanwhile has shown files as missing that it has.
+    // If the target was unavailable during the loop, existing files appeared to be missing.
     if store.index(&index.timeline)?.as_ref() != Ok(&index) {
         return Err(ArchiveWriteError::ChangedDuringRead);
     }
@@ -476,7 +497,7 @@ fn resume(
     let own = own.into_iter().find(|own| own.id.index == archived);
     let differs =
         |(own, file): (Entry, LogFileSummary)| log_file::fingerprint(&own) != file.fingerprint;
-    // The node may have dropped that entry.
+    // The node may have compacted that entry, so compare the lineages too.
     let lineage = node.lineage().1.term_ranges;
     let noted = index.lineage.term_ranges.last();
     let has_left =

@@ -1,4 +1,10 @@
-//! The interface of all storage backends, and its errors.
+//! The trait that all storage backends implement, with its argument types and errors.
+//!
+//! `backup`, `archive` and `restore` use [`StorageBackend`] to store and fetch files at a target (a
+//! configured destination of backups). The files are the backups, the catalogue (a JSON file that
+//! lists the backups) and the archive (the Raft log between backups, for point-in-time recovery).
+//! The names of the catalogue and the archive derive from the configured name of the backups,
+//! through the suffixes below.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -9,22 +15,23 @@ use md5::{Digest as _, Md5};
 /// Appended to the configured name of backups to form the name of their catalogue.
 pub(crate) const CATALOGUE: &str = ".catalogue.json";
 
-/// Appended to it to form the folders of the log, and of the versions of lists.
+/// Appended to the configured name of backups to form the name of the archive's directory.
 pub(crate) const LOG: &str = ".log";
-/// SeaweedFS hides a folder that ends in `.versions`.
+/// Likewise, for the directory with the numbered versions of the catalogue and indexes (see
+/// `versions`). The suffix is not `.versions`, because SeaweedFS hides such directories.
 pub(crate) const VERSIONS: &str = ".lists";
 
-/// Begins the name of a pinned backup.
+/// The name prefix of a pinned backup, which retention does not delete.
 pub(crate) const PIN_PREFIX: &str = "pin-";
 
-/// Named files. A name is relative to the folder of the backups.
+/// A store of named files. All names are relative to the directory of the backups.
 pub(crate) trait StorageBackend: Send + Sync {
     fn kind(&self) -> BackendKind;
 
     /// The configured name of backups, without the timestamp prefix.
     fn name(&self) -> &str;
 
-    /// How messages name a file.
+    /// The full path or URL of a file, for use in messages.
     fn locate(&self, name: &str) -> String;
 
     /// The backend's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
@@ -36,7 +43,8 @@ pub(crate) trait StorageBackend: Send + Sync {
         true
     }
 
-    /// Lets the local past give way, if the target is on the node's own disk.
+    /// Tries to free `needed` bytes by trimming the undo log, if the target is on the node's own
+    /// disk.
     fn make_room(&self, _needed: u64) {}
 
     /// Free space, if known.
@@ -44,7 +52,8 @@ pub(crate) trait StorageBackend: Send + Sync {
         None
     }
 
-    /// Creates and checks the backend at startup. A service that is down must not delay it.
+    /// Creates and checks the backend's storage at startup. It must not block startup if a remote
+    /// service is down.
     fn probe(&self) -> Result<(), BackendError> {
         Ok(())
     }
@@ -56,7 +65,8 @@ pub(crate) trait StorageBackend: Send + Sync {
 
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError>;
 
-    /// The [version](FileMetadata::version) alone, for a backend that can tell it with less work.
+    /// Returns only the [version](FileMetadata::version), which some backends can determine more
+    /// cheaply than a full `stat`.
     fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
         Ok(self.stat(name)?.version)
     }
@@ -66,7 +76,8 @@ pub(crate) trait StorageBackend: Send + Sync {
         Ok(None)
     }
 
-    /// What the service does by itself to the `backup` of `bytes`, and to the files beside it.
+    /// Reports how the bucket's lifecycle rules affect the existing `backup`, whose size is
+    /// `bytes`, and the catalogue and archive next to it.
     fn lifecycle(&self, _backup: &str, _bytes: u64) -> Result<BucketLifecycle, BackendError> {
         Ok(BucketLifecycle::default())
     }
@@ -74,18 +85,18 @@ pub(crate) trait StorageBackend: Send + Sync {
     /// Opens a file. The stream fails if the transfer is truncated.
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError>;
 
-    /// Reads a small file whole, as for a catalogue.
+    /// Reads all of a small file, such as a catalogue, into memory.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
         Ok(crate::util::streams::start(self.get(name)?, u64::MAX)?)
     }
 
-    /// Lists the files whose names begin with `prefix` and have no `/` behind it, in any order.
-    /// `None` if the backend has no way to list. A folder that does not exist has no files.
+    /// Lists, in any order, the files whose names begin with `prefix` and have no further `/`.
+    /// Returns `None` if the backend cannot list files. A missing directory counts as empty.
     fn list(&self, _prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
         Ok(None)
     }
 
-    /// Like [`Self::list`], for the names that sort behind `after`.
+    /// Like [`Self::list`], but only for the names that sort after `after`.
     fn list_after(
         &self,
         prefix: &str,
@@ -110,7 +121,8 @@ pub(crate) trait StorageBackend: Send + Sync {
     /// A failure leaves no partial file under its name.
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError>;
 
-    /// Preserves a file under the unused name `kept_as`. A bucket also leaves the original.
+    /// Preserves a file under the unused name `kept_as`. A directory backend renames the file; the
+    /// other backends copy it and leave the original.
     fn set_aside(&self, name: &str, _kept_as: &str) -> Result<(), BackendError> {
         Err(BackendError::Permanent(format!("{name} cannot be renamed at {}", self.describe())))
     }
@@ -123,7 +135,8 @@ pub(crate) trait StorageBackend: Send + Sync {
     /// Removes a file. Succeeds if it is missing, and fails if a reader has locked a backup.
     fn remove(&self, name: &str) -> Result<(), BackendError>;
 
-    /// Removes files in their order. A bucket takes many at once, so a failure may leave any.
+    /// Removes files in the given order. A bucket deletes in batches, so after a failure any subset
+    /// of the files may remain.
     fn remove_all(&self, names: &[String]) -> Result<(), BackendError> {
         names.iter().try_for_each(|name| self.remove(name))
     }
@@ -150,10 +163,10 @@ pub(crate) enum BackendPurpose {
 
 pub(crate) type BoxedReader = Box<dyn Read + Send>;
 
-/// The final check before a write takes effect. If it fails, the old file stays.
+/// A callback that runs just before a write takes effect. If it fails, the old file is kept.
 pub(crate) type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), BackendError>;
 
-/// What a backend tells about a file.
+/// The properties of a stored file, as far as the backend reports them.
 #[derive(Default)]
 pub(crate) struct FileMetadata {
     pub(crate) bytes: Option<u64>,
@@ -174,26 +187,27 @@ impl FileMetadata {
     }
 }
 
-/// The effect of a bucket's rules, as far as the keys may see it.
+/// The effect of a bucket's lifecycle rules on our files, as far as the credentials may read the
+/// rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BucketLifecycle {
-    /// The age at which the first files are removed.
+    /// The age at which the service starts to delete our files; `None` if no rule does so.
     pub(crate) expiry_days: Option<u64>,
-    /// Removed and replaced files stay for ever, as old versions.
+    /// Whether deleted and replaced files are kept forever as old versions.
     pub(crate) keeps_versions: bool,
 }
 
 /// A file in a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ListedFile {
-    /// The whole name, as [`StorageBackend::get`] takes it.
+    /// The full name, as [`StorageBackend::get`] accepts it.
     pub(crate) name: String,
     /// When the backend received the file, by its own clock, in milliseconds since 1970.
     pub(crate) stored_at: Option<i64>,
     pub(crate) bytes: Option<u64>,
-    /// The service's own: an ETag without its quotes, or Google's CRC32C in Base64.
+    /// The service's checksum: an ETag without its quotes, or Google's CRC32C in Base64.
     pub(crate) checksum: Option<String>,
-    /// Its storage class suggests cold storage. [`FileMetadata::is_cold`] decides.
+    /// The file's storage class suggests cold storage. Only [`FileMetadata::is_cold`] is certain.
     pub(crate) may_be_cold: bool,
 }
 
@@ -206,23 +220,23 @@ pub(crate) struct PutRequest<'a> {
     pub(crate) may_replace: MayReplace<'a>,
 }
 
-/// What a file holds.
+/// The kind of file being stored, which determines the preconditions of the write.
 #[derive(Clone, Copy)]
 pub(crate) enum FileRole<'a> {
-    /// A backup. The write fails if its name no longer holds what was seen, as far as the backend
-    /// can tell.
+    /// A backup, with the state in which the caller last saw its name. The write fails if that
+    /// state has changed, as far as the backend can detect it.
     Backup(&'a Copy, &'a Seen),
     /// A JSON document that describes the backups.
     Catalogue,
-    /// A file of the archive. Its name begins with the archive's folder.
+    /// A file of the archive. Its name begins with the archive's directory.
     Log,
-    /// A file in a subfolder, like `Log`. The write fails with [`BackendError::Changed`] if the
-    /// name is taken, as far as the backend can tell.
+    /// A file in a subdirectory, like `Log`, that must not replace another. The write fails with
+    /// [`BackendError::Changed`] if the name already exists, as far as the backend can detect it.
     Appended,
 }
 
 impl<'a> FileRole<'a> {
-    /// What the name must still hold when the file takes it.
+    /// The precondition of the write: the state that the file's name must still be in.
     pub(super) fn seen(self) -> &'a Seen {
         match self {
             Self::Backup(_, seen) => seen,
@@ -243,18 +257,18 @@ pub struct Copy {
     pub index: u64,
     /// Equal tags mean equal content of the database.
     pub tag: String,
-    /// When it was taken, milliseconds since 1970.
+    /// When the backup was taken, in milliseconds since 1970.
     pub taken_at: i64,
     /// SHA-256 of the uncompressed database, if known.
     pub sha256: Option<String>,
 }
 
-/// What a name held at one moment.
+/// The state of a file name when it was last checked. It is the precondition of a later write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// The target cannot tell.
+    /// The target cannot report the state, so the write is unconditional.
     Unknown,
-    /// The name was free.
+    /// No file had this name.
     Absent,
     /// A file with this modification time, ETag or generation.
     Marked(String),
@@ -276,19 +290,19 @@ impl Read for GuardedReader<'_> {
     }
 }
 
-/// Why an operation at a backend has failed.
+/// The failure of a backend operation.
 ///
-/// Each variant holds a sentence for the log and `/status`, without a final period. It names the
-/// operation, its object and the remote error, and never contains a password or key.
+/// Each variant holds a message for the log and `/status`, without a final period. The message
+/// includes the operation, the file and the remote error, and never contains a password or key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BackendError {
-    /// The backend answers, and has no such file.
+    /// The backend is reachable, and the file does not exist.
     #[error("{0}")]
     Missing(String),
-    /// The credentials do not allow it. The file may or may not exist.
+    /// The credentials do not permit the operation. The file may or may not exist.
     #[error("{0}")]
     Denied(String),
-    /// The condition of a write no longer holds. Look again before the next attempt.
+    /// The precondition of a write no longer holds. Check the file again before the next attempt.
     #[error("{0}")]
     Changed(String),
     /// A later attempt may succeed. A bucket has already used up its quick retries.
@@ -299,7 +313,7 @@ pub(crate) enum BackendError {
     Permanent(String),
 }
 
-/// Never `Missing`: a file that is not found may be on a disk that is not mounted.
+/// Never produces `Missing`, because a file that is not found may be on an unmounted disk.
 impl From<io::Error> for BackendError {
     fn from(error: io::Error) -> Self {
         Self::Temporary(error.to_string())

@@ -1,6 +1,9 @@
-//! Remembers facts about backup targets in a small file in the data directory.
+//! Persists what this node has observed about each backup target, in a small JSON file in the data
+//! directory.
 //!
-//! Without them, an unmounted disk or a briefly unreadable catalogue would look like a new target.
+//! The directory backend and the backup and archive threads use these facts to notice that
+//! something has changed since an earlier run. Without them, an unmounted disk or a briefly
+//! unreadable catalogue (the list of backups at the target) would look like a new, empty target.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +18,7 @@ use crate::storage::durable;
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "backup-places.json";
 
-/// The backup thread and the archive's thread share the file.
+/// Serialises updates, because the backup thread and the archive thread share the file.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// An observation about a target.
@@ -27,11 +30,12 @@ pub(crate) enum TargetFact {
     OwnDisk,
     /// "yes" if the catalogue has ever been readable.
     ReadableCatalogue,
-    /// The timeline that this cluster has at the target.
+    /// The id of the timeline (the series of database states) that this cluster archives at the
+    /// target.
     Timeline,
     /// "yes" once the user has accepted another directory at the target's path.
     Swapped,
-    /// When this node first had the target, in milliseconds since 1970.
+    /// When this node first used the target, in milliseconds since 1970.
     Since,
     /// When this node last checked the backups, in milliseconds since 1970.
     Checked,
@@ -59,7 +63,7 @@ pub(crate) struct TargetFacts {
 }
 
 impl TargetFacts {
-    /// Loads the facts about `target` from the data directory `folder`.
+    /// Loads the facts about `target` from the data directory.
     pub(crate) fn new(folder: &Path, target: String) -> Self {
         let mut memory = Self { file: folder.join(FILE_NAME), target, known: Map::new() };
         memory.known = memory.read().remove(&memory.target).map(facts).unwrap_or_default();

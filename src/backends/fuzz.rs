@@ -3,6 +3,8 @@
 use super::bucket::BucketErrorKind;
 use super::{gcs, s3};
 
+/// Parses `data` as an S3 and as a GCS response. The first byte selects the status, and the rest is
+/// the body.
 pub(crate) fn answer(data: &[u8]) {
     s3::fuzz::answer(data);
     let Some((status, body)) = data.split_first() else { return };

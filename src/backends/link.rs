@@ -1,13 +1,14 @@
-//! The network link to a target: its upload limit, and who waits while it is down.
+//! The network link to a backup target: limits the upload rate, and determines whether requests
+//! wait while the network is down.
 //!
-//! A request normally fails after a few quick attempts. While the link has a [`Waiter`], a bucket
-//! repeats the request instead, so that a long transfer keeps what it has done.
+//! A request normally fails after a few quick attempts. While the link has a [`Waiter`], the S3 and
+//! GCS backends keep retrying instead, so that a long transfer does not lose its progress. The
+//! upload of a full backup waits in this way, but the upload of an archive log file does not. A
+//! download does not wait if there is another target, and neither does `-auto-restore` with
+//! `timeout` or `continue_on_failure`.
 //!
-//! The upload of a full backup waits, but not that of a log file. A download does not wait if there
-//! is another target. Nor does `-auto-restore` with `timeout` or `continue_on_failure`.
-//!
-//! The limit counts the bytes of all files in any second, but no headers and no downloads. A
-//! command gets its input at that rate, and may buffer it.
+//! The rate limit applies to the combined bytes of all uploaded files in any one second. Headers
+//! and downloads do not count. An external command gets its input at that rate, but may buffer it.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex};
@@ -20,15 +21,18 @@ use crate::storage::durable;
 use crate::storage::pacing::{APPENDED_PIECE_BYTES, WriteBehind};
 use crate::util::stop::Stop;
 
-/// A limited stream moves in at least this many steps a second. More would make tiny packets.
+/// A rate-limited stream is sent in at least this many steps per second. More steps would produce
+/// tiny packets.
 const STEPS_MIN: u64 = 20;
 
-/// The largest step. It keeps a high rate close to its limit.
+/// The largest step. Small steps let a fast stream run close to its limit.
 const STEP_BYTES_MAX: u64 = 64 << 10;
 
-/// Is told about the link, again and again in an outage. Returns whether to go on waiting.
+/// A callback that receives the link's state, repeatedly during an outage. It returns whether to
+/// keep waiting.
 pub(crate) type Waiter = Arc<dyn Fn(LinkState<'_>) -> bool + Send + Sync>;
 
+/// The state of a transfer, as reported to a `Waiter`. The strings are error messages.
 #[derive(Clone, Copy)]
 pub(crate) enum LinkState<'a> {
     Moving,
@@ -38,10 +42,10 @@ pub(crate) enum LinkState<'a> {
     Broken(&'a str),
 }
 
-/// Clones share the limit and the waiter.
+/// The state that the transfers to one target share. Clones share the rate limit and the waiter.
 #[derive(Clone, Default)]
 pub(crate) struct Link {
-    /// In bytes per second.
+    /// The upload limit, in bytes per second.
     pub(crate) max_rate: Option<u64>,
     /// When the next step may be sent.
     next_step: Arc<Mutex<Option<Instant>>>,
@@ -52,12 +56,13 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A link that shares only the limit, and what is known of the service.
+    /// Returns a link that shares the rate limit and `service` with this one, but not the waiter or
+    /// the database size.
     pub(crate) fn fork(&self) -> Self {
         Self { waiter: Arc::default(), database_bytes: Arc::default(), ..self.clone() }
     }
 
-    /// Lets an upload of unknown length choose the size of its parts.
+    /// Records the database size, from which an upload of unknown length chooses its part size.
     pub(crate) fn set_database_bytes(&self, bytes: u64) {
         *os::lock(&self.database_bytes) = Some(bytes);
     }
@@ -72,7 +77,7 @@ impl Link {
         LinkWait(self.clone())
     }
 
-    /// Waits for the end of each outage. Only log lines tell of it.
+    /// Sets a waiter that always keeps waiting. Outages are then reported only in the log.
     pub(crate) fn wait_always(&self) {
         *os::lock(&self.waiter) = Some(Arc::new(|_| true));
     }
@@ -81,7 +86,9 @@ impl Link {
         os::lock(&self.waiter).is_some()
     }
 
-    /// Returns whether someone waits. The lock keeps a report from following the waiter's removal.
+    /// Passes `state` to the waiter. Returns `true` if there is a waiter and it wants to keep
+    /// waiting. The lock is held during the call, so that no report arrives after the waiter's
+    /// removal.
     pub(super) fn report(&self, state: LinkState<'_>) -> bool {
         os::lock(&self.waiter).as_ref().is_some_and(|waiter| waiter(state))
     }
@@ -90,7 +97,8 @@ impl Link {
         PacedReader { source, link: self, stop }
     }
 
-    /// Copies within the limit. The page cache would send all to a network disk in one burst.
+    /// Copies `source` to `file` within the rate limit. With a limit, each step is synced, because
+    /// the page cache would otherwise send everything to a network disk in one burst.
     pub(super) fn write_file(
         &self,
         source: &mut dyn Read,
@@ -112,7 +120,7 @@ impl Link {
     }
 }
 
-/// Dropping this removes the waiter, and withdraws what it was told.
+/// A guard that, when dropped, clears any reported outage and removes the waiter.
 pub(crate) struct LinkWait(Link);
 
 impl Drop for LinkWait {
@@ -122,7 +130,7 @@ impl Drop for LinkWait {
     }
 }
 
-/// Holds a stream to the link's limit.
+/// A reader that sleeps as needed to stay within the link's rate limit.
 pub(super) struct PacedReader<'a, R> {
     source: R,
     link: &'a Link,
@@ -131,7 +139,8 @@ pub(super) struct PacedReader<'a, R> {
 
 impl<R: Read> Read for PacedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // A large stream fails by itself on shutdown, and the cleanup after it must be quick.
+        // Do not limit the rate during shutdown. A large stream then fails by itself, and the
+        // cleanup after it must be quick.
         let (Some(rate), false) = (self.link.max_rate, self.stop.is_set()) else {
             return self.source.read(buffer);
         };
@@ -150,10 +159,12 @@ fn step_bytes(rate: u64) -> u64 {
     (rate / STEPS_MIN).clamp(1, STEP_BYTES_MAX)
 }
 
-/// Returns when `bytes` may be sent. A pause earns no credit, because a burst would follow it.
+/// Reserves a time slot for `bytes` and returns when they may be sent. Idle time earns no credit,
+/// because that would allow a burst.
 fn book(next_step: &mut Option<Instant>, now: Instant, bytes: u64, rate: u64) -> Instant {
     let due = next_step.map_or(now, |next| next.max(now));
-    // The backup and the log can each wake late, and so move a step into the next second.
+    // Leave a margin of two steps, because the backup thread and the archive thread can each wake
+    // late and move a step into the next second.
     let rate = rate.saturating_sub(2 * step_bytes(rate)).max(1);
     *next_step = Some(due + Duration::from_nanos((bytes * 1_000_000_000).div_ceil(rate)));
     due

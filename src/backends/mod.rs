@@ -1,19 +1,23 @@
-//! Storage backends for backups and archives: a folder, a command, an S3 or a GCS bucket.
+//! Storage backends for backups and archives: a directory, external commands, or an S3 or Google
+//! Cloud Storage bucket.
 //!
-//! A [`StorageBackend`] stores named files and has no policy. A [`BackendConfig`] opens one.
+//! The `backup`, `archive` and `restore` modules reach a target (a configured destination of
+//! backups) through one trait, [`StorageBackend`]. A backend only stores named files; its callers
+//! decide what to store and what to delete. A [`BackendConfig`] holds the settings of a target and
+//! opens its backend.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `backend` | the interface; its errors |
-//! | `source` | a file of targets, or a URL in its place |
-//! | `versions` | lists at a backend where no file may be replaced |
-//! | `series` | finding the last of many numbered files |
-//! | `folder` | a folder on a local or network disk |
-//! | `command` | an operator's commands, and running them |
-//! | `s3`, `gcs`, `bucket` | the two object stores; what they share |
-//! | `facts` | facts about a backend that survive restarts |
+//! | `backend` | the trait and its errors |
+//! | `source` | parsing the configuration of targets from a JSON file or a URL |
+//! | `versions` | storing mutable files as numbered versions at append-only targets |
+//! | `series` | finding the last of many numbered files without listing them all |
+//! | `folder` | the directory backend, for a local or network disk |
+//! | `command` | the backend that runs the operator's commands |
+//! | `s3`, `gcs`, `bucket` | the two object stores, and the code that they share |
+//! | `facts` | observations about a target that survive restarts |
 //! | `throttle` | counting and hashing a stream |
-//! | `link` | the upload limit; waiting for the end of an outage |
+//! | `link` | the upload rate limit, and waiting for the end of an outage |
 
 mod backend;
 mod bucket;
@@ -50,15 +54,18 @@ use self::versions::VersionedBackend;
 use crate::fields::{ConfigError, Fields};
 use crate::util::stop::Stop;
 
-/// Each thread opens a backend for itself, so that it has connections of its own.
+/// The settings of one backend. Each thread opens its own backend from them, so that threads do not
+/// share connections.
 #[derive(Clone)]
 pub(crate) struct BackendConfig {
-    /// The fields `type` and `sub` of a configuration.
+    /// The configuration's field `type`: "file", "exec", "s3" or "gcs".
     pub(crate) kind: String,
+    /// The configuration's field `sub`, which holds the settings specific to that type.
     pub(crate) sub: Fields,
     /// Whether no file may be replaced or removed.
     pub(crate) is_append_only: bool,
-    /// Hides the versions of lists that arrived after this time, in milliseconds since 1970.
+    /// If set, an append-only target is read as it was at this time, in milliseconds since 1970:
+    /// later versions of its catalogue and indexes are ignored (see `versions`).
     pub(crate) as_of: Option<i64>,
     pub(crate) link: Link,
 }
@@ -74,7 +81,7 @@ impl BackendConfig {
         }
     }
 
-    /// Takes the fields `type` and `sub`.
+    /// Removes the fields `type` and `sub` from `fields` and builds a configuration from them.
     pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
         Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
     }
@@ -100,14 +107,15 @@ impl BackendConfig {
         Ok(Box::new(VersionedBackend::new(backend, self.is_append_only, self.as_of)))
     }
 
-    /// The same backend for a reader that waits for the end of each outage.
+    /// Returns a configuration whose requests wait for the end of a network outage instead of
+    /// failing after a few attempts.
     pub(crate) fn waiting(&self) -> Self {
         let link = self.link.fork();
         link.wait_always();
         Self { link, ..self.clone() }
     }
 
-    /// The directory that holds the backups, if the target is one.
+    /// The directory that holds the backups; `None` for other kinds of backend.
     pub(crate) fn directory(&self) -> Option<PathBuf> {
         let file = (self.kind == "file").then(|| folder::path(self.sub.clone()).ok())??;
         file.parent().map(Path::to_owned)
@@ -117,7 +125,8 @@ impl BackendConfig {
         matches!(self.kind.as_str(), "s3" | "gcs")
     }
 
-    /// Whether the user has chosen a class for backups that cannot be read at once.
+    /// Whether the user has chosen an S3 storage class, such as `GLACIER`, whose objects cannot be
+    /// read immediately.
     pub(crate) fn stores_cold(&self) -> bool {
         let class = self.sub.peek("storage_class");
         self.kind == "s3"

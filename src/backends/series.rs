@@ -1,20 +1,25 @@
 //! Finds the last of many numbered files in a bucket, without listing them all.
 //!
-//! The names of a *series* differ only in a number of fixed width at their end. A bucket lists only
-//! in ascending order, and an append-only one gains thousands of such files a day.
+//! A *series* is a set of names that differ only in a fixed-width number at their end, such as
+//! `catalogue.0000000001`. Callers need only the newest file of each series, but a bucket lists
+//! only in ascending order, and an append-only bucket gains thousands of such files a day. So when
+//! a page of the listing is full, an exponential search with single-name listings skips to near the
+//! end of the current series, and the listing continues from there.
 
 use super::backend::{BackendError, BackendKind, ListedFile, StorageBackend};
 
-/// Names that are asked for at once. They take about 30 kB, and cover the pieces of a leader.
+/// The usual page size. Such a page takes about 30 kB, and covers the archive log files of one
+/// leader.
 const PAGE_NAMES: usize = 100;
 
-/// The most that S3 gives at once. It is asked for once the series have turned out to be short.
+/// The largest page that S3 returns. It is requested once the series have turned out to be too
+/// short to skip.
 const PAGE_NAMES_MAX: usize = 1000;
 
-/// A search ends this close to the end of a series, because a further request would save little.
+/// The search stops this close to the end of a series, because a further request would save little.
 const STRIDE_MIN: u64 = 64;
 
-/// Like [`StorageBackend::list_after`], but of each series only the last file is sure to be there.
+/// Like [`StorageBackend::list_after`], but may omit any file of a series except the last.
 pub(crate) fn list_ends(
     backend: &dyn StorageBackend,
     prefix: &str,

@@ -1,7 +1,9 @@
-//! Reads a configuration of targets from its source: a JSON file, or a URL in place of its path.
+//! Reads the configuration of backup targets. The user specifies either the path of a JSON file or
+//! a URL, such as `s3://bucket/path`, which is converted to the same JSON.
 //!
-//! Only a URL takes an endpoint or a key file from the usual variables. A file must go on naming
-//! the same place when such a variable is set for another program.
+//! Only a URL gets its missing endpoint or key file from the standard AWS and Google environment
+//! variables. A JSON file does not, because it must keep referring to the same location when such a
+//! variable is set for another program.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +16,7 @@ use crate::fields::{ConfigError, forbid};
 use crate::util::target_url::{TargetUrl, is_url, url_in};
 use crate::{duration, text};
 
-/// The text of a file, or the URL itself.
+/// Returns the contents of the file `source`, or `source` itself if it is a URL.
 pub(crate) fn read(source: &Path) -> io::Result<String> {
     if source.is_dir() {
         let folder = std::path::absolute(source)?;
@@ -23,7 +25,8 @@ pub(crate) fn read(source: &Path) -> io::Result<String> {
     url_in(source).map_or_else(|| text::read(source), |url| Ok(url.to_owned()))
 }
 
-/// The target, or the list of them, with the values of the variables.
+/// Parses the result of `read` into the JSON of one target or a list of targets, with environment
+/// variables applied.
 pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigError> {
     if !is_url(text) {
         return expand::parse(text, lookup);
@@ -34,6 +37,7 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
     let mut target = url.to_json();
     let set = |name: &str| lookup(name).filter(|value| !value.is_empty());
     let (kind, sub) = (target["type"].clone(), &mut target["sub"]);
+    // Sets a field unless the URL has set it, and returns whether the field now has a value.
     let mut fill = |name: &str, value: Option<String>| {
         if sub[name].is_null() {
             sub[name] = value.into();
@@ -43,7 +47,7 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
     if kind == "s3" {
         let profile = AwsProfile::load(&set);
         fill("region", profile.region());
-        // The URL's own endpoint also serves with a profile that is broken.
+        // Check the URL's own endpoint first, so that it works even if the profile is broken.
         if fill("endpoint", None) || fill("endpoint", profile.endpoint()?) {
             // A self-hosted service seldom has a DNS name for each bucket.
             fill("force_path_style", Some("true".to_owned()));

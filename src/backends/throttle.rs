@@ -1,4 +1,5 @@
-//! Counts and hashes a stream, and aborts it on shutdown.
+//! Computes the length and SHA-256 of a backup or an archive file while it is transferred, and
+//! aborts the transfer on shutdown. The upload rate limit is not here, but in `link`.
 
 use std::io::{self, BufReader, Read};
 use std::sync::{Arc, OnceLock};
@@ -12,14 +13,15 @@ use crate::util::stop::Stop;
 /// Buffer size for hashing.
 const READ_BYTES: usize = 256 << 10;
 
+/// A reader that counts and hashes the bytes of its source, and fails once `stop` is set.
 pub(crate) struct MeteredReader<R> {
     source: R,
     stop: Stop,
-    /// Counts the bytes as they pass.
+    /// A statistics counter to which the bytes are added as they are read.
     pub(crate) counter: Option<Stat>,
     bytes: u64,
     digest: Sha256,
-    /// Set at the end of the stream.
+    /// The SHA-256 in hex, set when the stream reaches EOF.
     pub(crate) sha256: Arc<OnceLock<String>>,
 }
 
@@ -35,7 +37,7 @@ impl<R: Read> MeteredReader<R> {
         }
     }
 
-    /// Reads the rest, and returns the SHA-256 of all.
+    /// Reads the rest of the stream, and returns the SHA-256 of the whole stream.
     pub(crate) fn drain(mut self) -> io::Result<String> {
         io::copy(&mut BufReader::with_capacity(READ_BYTES, &mut self), &mut io::sink())?;
         Ok(self.finish()?.1)

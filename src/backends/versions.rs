@@ -1,7 +1,9 @@
-//! Keeps the lists of a target at a backend where no file may be replaced.
+//! Emulates mutable files at an append-only backup target, where no file may be replaced.
 //!
-//! The catalogue, the timelines and each index change over time. At an append-only backend, each
-//! change is a new file, and the highest number counts:
+//! A few files at a target change over time: the catalogue of backups, and the archive's list of
+//! timelines, indexes and settings. This module calls them *lists*. `VersionedBackend` wraps every
+//! backend. At an append-only target, it stores each change of a list as a new numbered file, and
+//! reads return the version with the highest number:
 //!
 //! ```text
 //! NAME.catalogue.json        NAME.lists/catalogue.0000000001
@@ -10,7 +12,9 @@
 //! NAME.log/CLUSTER.settings  NAME.lists/CLUSTER.settings.0000000001
 //! ```
 //!
-//! Everybody looks for versions first, so a reader need not be told what kind of backend it reads.
+//! Reads always look for versions before the *plain* file (left column), so a reader need not know
+//! whether the target is append-only. Version 1 of a list is never removed, so that a client that
+//! cannot list files can still detect that the plain file is outdated.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -28,8 +32,10 @@ type Versions = BTreeMap<u64, ListedFile>;
 pub(super) struct VersionedBackend {
     backend: Box<dyn StorageBackend>,
     is_append_only: bool,
+    /// If set, versions stored after this time, in milliseconds since 1970, are ignored.
     as_of: Option<i64>,
-    /// The backend cannot be listed, and has shown no first version.
+    /// Set once the backend has turned out to allow no listing and to have no version 1 of a list.
+    /// Only plain files are used then.
     is_plain: AtomicBool,
     /// The highest version that was last seen under each prefix.
     highest: Mutex<BTreeMap<String, u64>>,
@@ -50,7 +56,7 @@ impl VersionedBackend {
         }
     }
 
-    /// The common beginning of the versions of a file; `None` unless it is a list.
+    /// The common prefix of the names of a file's versions; `None` unless the file is a list.
     fn prefix(&self, name: &str) -> Option<String> {
         let list = list_name(&*self.backend, name)?;
         Some(format!("{}{list}.", folder(&*self.backend)))
@@ -60,7 +66,7 @@ impl VersionedBackend {
         self.versions(prefix, self.backend.list(prefix))
     }
 
-    /// Lists some versions, among them the one that counts.
+    /// Lists a subset of the versions that includes the current one.
     fn last_versions(&self, prefix: &str) -> Result<Versions, BackendError> {
         if self.as_of.is_some() {
             return self.all_versions(prefix);
@@ -80,7 +86,8 @@ impl VersionedBackend {
         Ok(versions)
     }
 
-    /// Sorts the versions in a listing by their numbers.
+    /// Indexes the versions in a listing by their numbers. If the backend does not allow listing,
+    /// returns no versions, or fails if the target is append-only or is known to have versions.
     fn versions(
         &self,
         prefix: &str,
@@ -95,7 +102,8 @@ impl VersionedBackend {
             Err(error @ BackendError::Temporary(_)) => return Err(error),
             Err(error) => error.to_string(),
         };
-        // The plain file would be outdated. The first version stays for this check.
+        // If versions exist, the plain file is outdated and must not be used. Version 1 is always
+        // kept for this check.
         let has_versions = || self.backend.stat(&numbered(prefix, 1)).is_ok();
         if self.is_append_only || !self.is_plain.load(Ordering::Relaxed) && has_versions() {
             return Err(BackendError::Permanent(format!(
@@ -107,8 +115,8 @@ impl VersionedBackend {
         Ok(BTreeMap::new())
     }
 
-    /// Gets the current content of a file, although its version may be replaced and removed
-    /// meanwhile.
+    /// Calls `get` on the current version of a file. If that version has just been superseded and
+    /// removed, tries once more with the new current version.
     fn fetch<T>(
         &self,
         name: &str,
@@ -141,6 +149,7 @@ pub(crate) fn list_name<'n>(backend: &dyn StorageBackend, name: &'n str) -> Opti
     }
 }
 
+/// The directory that holds the versions of all lists, with a trailing slash.
 pub(crate) fn folder(backend: &dyn StorageBackend) -> String {
     format!("{}{VERSIONS}/", backend.name())
 }
@@ -149,6 +158,7 @@ fn numbered(prefix: &str, number: u64) -> String {
     format!("{prefix}{number:010}")
 }
 
+/// Whether `file` had been stored by `time`. It is always true if `time` is `None`.
 fn is_known_at(file: &ListedFile, time: Option<i64>) -> bool {
     time.is_none_or(|time| file.stored_at.is_some_and(|stored_at| stored_at <= time))
 }
@@ -160,8 +170,8 @@ pub(crate) fn has_versions(backend: &dyn StorageBackend) -> bool {
         .is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
 }
 
-/// Names the files that a version of the time `as_of` has replaced, but for the first
-/// version of each list.
+/// Returns the names of the versions and plain files that had been superseded by the time `as_of`,
+/// except for version 1 of each list.
 pub(crate) fn outdated(
     backend: &dyn StorageBackend,
     as_of: Option<i64>,
@@ -298,7 +308,7 @@ impl StorageBackend for VersionedBackend {
     }
 
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
-        // The next version takes nothing away.
+        // Nothing needs preserving, because writing the next version does not overwrite this one.
         if self.prefix(name).is_some() && (self.is_append_only || self.current(name)? != name) {
             return Ok(());
         }

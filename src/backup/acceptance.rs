@@ -1,9 +1,11 @@
-//! Lets the user declare that a target is new, emptied or swapped, so that backups start there.
+//! Lets the user declare that a backup target is new, emptied or swapped, so that backups start
+//! there.
 //!
-//! An empty directory may also be the mount point of a missing disk, so the leader otherwise waits
-//! for its archive to return (see `archive::timeline_lookup`). `backups accept` ends that wait, and
-//! `backups add` does so for a directory. Both last only as long as their request. Neither counts
-//! while `/etc/fstab` or the node's records show that a disk is missing.
+//! An empty directory may also be the mount point of a missing disk. A leader that does not find
+//! its archive (the Raft log stored at the target) therefore waits for it to reappear; see
+//! `archive::timeline_lookup`. `backups accept` ends that wait, and so does `backups add` for a
+//! directory target. The acceptance lasts only as long as the request, and has no effect while
+//! `/etc/fstab` or the node's records show that a disk is missing.
 
 use std::path::Path;
 
@@ -15,11 +17,12 @@ use crate::archive::Acceptance;
 use crate::backends::{BackendPurpose, check_mounted};
 use crate::util::stop::Stop;
 
-/// The acceptance ends when this is dropped.
+/// A guard that ends the acceptance when it is dropped.
 pub(super) struct AcceptedTarget<'t>(&'t TargetStatus);
 
 impl AcceptedTarget<'_> {
-    /// Configuration tools repeat `add` routinely, which must not hide that backups were deleted.
+    /// Returns a warning if a new archive was started. Configuration tools repeat `backups add`
+    /// routinely, and that must not hide that backups were deleted.
     pub(super) fn warning(&self) -> Option<String> {
         let warning = "the cluster's earlier archive is not at this target, so a new one has begun. \
                        Unless you have swapped or emptied it on purpose, the earlier backups are lost";
@@ -34,7 +37,7 @@ impl Drop for AcceptedTarget<'_> {
 }
 
 impl TargetStatus {
-    /// Begins the acceptance that a request asks for, if any. `data` is the data directory.
+    /// Begins the acceptance that `request` states or implies. Returns `None` if it does neither.
     pub(super) fn accept(
         &self,
         request: &SyncRequest,

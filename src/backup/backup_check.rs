@@ -1,4 +1,9 @@
-//! The daily check of a target without a log, which has no index to keep its time and its result.
+//! The daily check of the stored backups at a target that has no archive (no stored Raft log).
+//!
+//! The leader's `backup` thread compares the newest backups with their records in the catalogue
+//! (the target's list of backups), to detect damage before a restore needs them. `daily_check`
+//! stores its time and result in the archive's index. There is no index here, so the time is kept
+//! in the data directory, and damaged backups are flagged in the catalogue.
 
 use super::daily_check::{BACKUPS_READ_MAX, is_old};
 use super::error::BackupError;
@@ -18,7 +23,8 @@ impl BackupRunner {
         is_old(last.unwrap_or(oldest.taken_at))
     }
 
-    /// A damaged newest backup makes a new one due.
+    /// Checks the newest backups and those already flagged as broken. If the newest backup is
+    /// damaged, a new one becomes due.
     pub(super) fn check_backups(&mut self) -> Result<(), BackupError> {
         let (mut catalogue, mut damaged) = (self.load()?, Vec::new());
         for (newer, backup) in catalogue.taken().rev().enumerate() {
@@ -32,12 +38,13 @@ impl BackupRunner {
                 log::error!("{failure}");
                 self.status.with(|it| it.lookup_failure = Some(failure));
             }
-            // Users may remove backups themselves.
+            // A missing file does not count as damage, because users may remove backups themselves.
             if !is_intact && self.target.find(&backup.name)? != Found::Absent {
                 damaged.push(backup.clone());
             }
         }
-        // A backup without a timestamp is replaced, so no moment is lost with it.
+        // A backup without a timestamp is about to be overwritten, so no point in time is lost with
+        // it.
         let kept = damaged.iter().filter(|it| it.name != self.target.name());
         let files: Vec<_> = kept.map(|it| self.target.backend.locate(&it.name)).collect();
         let text = format!("these backups are damaged: {}", files.join(", "));
@@ -57,7 +64,7 @@ impl BackupRunner {
         Ok(())
     }
 
-    /// Whether an earlier check has found a damaged backup that is still there.
+    /// Whether an earlier check found a damaged backup that is still at the target.
     pub(super) fn has_broken_backup(&self, catalogue: &Catalogue) -> bool {
         let mut broken = catalogue.taken().filter(|backup| backup.is_broken);
         self.plan.log.is_none()
@@ -70,7 +77,8 @@ impl BackupRunner {
             .any(|it| it.sequence == backup.sequence && it.stored_sha256 == backup.stored_sha256)
     }
 
-    /// Reads the newest backup in a folder, if it would be reported as the present state.
+    /// Whether the newest backup should equal the current database but has the wrong digest. Only a
+    /// directory target is read for this.
     pub(super) fn is_current_backup_damaged(&self) -> bool {
         let current = self.status.newest().filter(|newest| newest.tag == self.host.content_tag());
         current.is_some_and(|newest| matches!(self.has_same_digest(&newest), Ok(false)))

@@ -1,6 +1,11 @@
-//! Keeps the warnings of `backups add` about one box as findings, while they are true.
+//! Checks this host's access to a backup target, and reports problems as findings (the problems
+//! that `quorlite doctor` lists).
 //!
-//! A target may hang, so no request waits for these checks.
+//! `backups add` warns once about such problems, for example a backup directory on the same disk as
+//! the data. These checks keep the warning visible for as long as it is true, on followers too.
+//!
+//! Any call to a target may hang, so the checks run on the target's `backup` thread, and no HTTP
+//! request depends on their completion.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +25,7 @@ const UNPIN: &str = "delete the lines with ReadWritePaths=, BindPaths= or Protec
     sudo systemctl restart quorlite";
 
 impl BackupRunner {
-    /// Tests the target before its first use, and looks at the file system of a folder.
+    /// Tests the target before its first use, and checks the file system of a directory target.
     pub(super) fn probe_target(&self) {
         if let Err(why) = self.target.backend.probe() {
             log::warn!("automatic backups have nowhere to go yet: {why}");
@@ -34,8 +39,8 @@ impl BackupRunner {
         self.check_folder_sync();
     }
 
-    /// Lets a probe see what has been mended since. It costs no sync and no request while all is
-    /// well.
+    /// Repeats the checks, so that a health probe sees what has been fixed. This costs no sync and
+    /// no request while the target is healthy.
     pub(super) fn recheck_box(&mut self) {
         self.check_same_disk();
         if self.status.finding(FindingKind::FolderNotSynced).is_some()
@@ -71,7 +76,9 @@ impl BackupRunner {
         self.status.set_finding(FindingKind::SameDisk, found);
     }
 
-    /// After a takeover, no other member is left to compare the disk with.
+    /// Reports a directory that had its own disk under earlier leaders but is now on the data disk.
+    /// This relies on the node's records, because after a takeover (a manual failover to one node)
+    /// there is no other member to compare with.
     fn check_known_disk(&self, disk: Option<&FolderDisk>) {
         let (data, key) = (&self.target.context.folder, self.status.archive(|log| log.key.clone()));
         let is_missing = disk.is_some_and(|it| it.has_data && it.id.is_none())
@@ -105,8 +112,8 @@ impl BackupRunner {
     }
 }
 
-/// Reports a sandbox that keeps `folder` on an unmounted disk. It reads only the mount table, so a
-/// request may call it.
+/// Reports a systemd bind mount that keeps `dir` on a disk which has been unmounted. This reads
+/// only the mount table, so a request handler may call it.
 pub(super) fn pinned_disk(folder: &Path) -> Option<Finding> {
     let text = format!(
         "its disk has been unmounted, but the service still writes to it, because systemd has a \

@@ -1,12 +1,15 @@
-//! Decides when a plan without a timetable takes a full backup.
+//! Decides when to take a full backup at a target that has an archive (the Raft log stored between
+//! backups) but no interval or schedule.
 //!
-//! A full backup shortens the replay of the log. It is also all that opens without Quorlite.
-//! The *cost* of a log is the size of a database whose restore takes as long as the log's replay.
-//! All that is counted is stored at the target, so a new leader continues the count.
+//! A restore replays the log from the last full backup, so a new backup shortens restores. It is
+//! also the only file that can be opened without Quorlite. The *cost* of a log is the size of a
+//! database whose restore takes as long as replaying that log. All inputs to the decision are
+//! stored at the target, so a new leader continues where the last one stopped.
 //!
-//! A backup is due daily while it is small, and within an hour once the database has doubled. It is
-//! also due when the log costs as much as the database. Many small writes cause one backup in three
-//! days at most, so a restore replays them all.
+//! A backup of a changed database is due daily while the backup is small, and within an hour once
+//! the database has doubled. It is also due when the log costs as much as the database. Many small
+//! writes cause at most one backup in three days, so a restore may have to replay three days of
+//! them.
 
 use std::time::Duration;
 
@@ -18,48 +21,51 @@ use crate::restore::catalogue::{BackupRecord, Catalogue};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// A backup below this stored size is taken daily. With its proof, that moves 10 MB a day at most.
+/// A backup below this stored size is taken daily. Including the download that verifies it, this
+/// transfers at most 10 MB a day.
 const SMALL_BYTES: u64 = 5_000_000;
 
-/// The least time before the backup of a doubled database. It leaves ten minutes of the hour for
-/// the upload, and an import does not cause a backup at each doubling.
+/// The minimum time between the newest backup and the backup of a doubled database. It leaves ten
+/// minutes of the hour for the upload, and keeps an import from causing a backup at each doubling.
 const DOUBLED_GAP: Duration = Duration::from_mins(50);
 
-/// Each measurement of the database is a query.
+/// How long a measured database size is reused, because each measurement is a query.
 const MEASURE_EVERY: Duration = Duration::from_mins(1);
 
-/// What an entry counts beside its bytes, because even the smallest rewrites whole pages. A higher
-/// value makes restores quicker, and full backups more frequent.
+/// The cost of a log entry in addition to its bytes, because even the smallest entry rewrites whole
+/// pages. A higher value makes restores quicker and full backups more frequent.
 const ENTRY_COST: u64 = 512;
 
-/// What a small write adds to the files at most, with its share of a file's own cost.
+/// The most that a small write adds to the cost of the archive's files, including its share of the
+/// per-file overhead.
 const SMALL_WRITE_COST: u64 = 1024;
 
-/// The least time between backups that only the number of writes causes. Such a log packs to far
-/// less than the backup.
+/// The minimum time between backups that are caused only by the number of writes. A log of small
+/// writes compresses to far less than the backup.
 const MANY_WRITES_GAP: Duration = Duration::from_hours(3 * 24);
 
-/// A shorter log is replayed in a moment, so a tiny database gains nothing from a new backup.
+/// A log below this cost replays almost instantly, so a tiny database gains nothing from a new
+/// backup.
 const COST_MIN: u64 = 16 << 20;
 
-/// The log causes at most this many backups in the span of `keep`: one an hour for 30 days. Each
-/// makes the catalogue longer.
+/// The log causes at most this many backups within the time span of `keep`: one an hour for 30
+/// days. Each backup makes the catalogue (the target's list of backups) longer.
 const BACKUPS_IN_SPAN_MAX: u32 = 720;
 
-/// How far an archive has come.
+/// The last archived entry, and the cost of the archive up to that entry.
 #[derive(Clone, Copy, Default)]
 struct LogProgress {
     entry: u64,
     cost: u64,
 }
 
-/// A backup from the future counts as old, because nobody knows how wrong the clock was.
+/// A backup dated in the future counts as old, because the error of the clock is unknown.
 fn age(backup: &BackupRecord, now: i64) -> Duration {
     Duration::from_millis(now.abs_diff(backup.taken_at))
 }
 
-/// Whether the log makes a full backup due. Extra backups do not count, because they may be removed
-/// within the `span`.
+/// Whether the log has grown enough to make a full backup due. Extra (unscheduled) backups are
+/// ignored, because retention may remove them within the `span`.
 fn is_long(catalogue: &Catalogue, log: LogProgress, span: Duration, now: i64) -> bool {
     let scheduled = catalogue.taken().rfind(|backup| !backup.is_extra);
     let Some(base) = scheduled.or(catalogue.taken().next()) else { return false };
@@ -74,8 +80,8 @@ fn is_long(catalogue: &Catalogue, log: LogProgress, span: Duration, now: i64) ->
     cost >= base.bytes.max(COST_MIN) && age >= span / BACKUPS_IN_SPAN_MAX
 }
 
-/// Whether a changed database of `bytes` needs a backup after the `newest`. That may be an extra
-/// one, because retention never removes the newest.
+/// Whether a changed database of size `bytes` needs a new backup. `newest` may be an unscheduled
+/// backup, because retention never removes the newest one.
 fn is_outdated(newest: &BackupRecord, bytes: u64, now: i64) -> bool {
     let is_small = newest.stored_bytes.min(bytes) < SMALL_BYTES;
     let (has_doubled, age) = (bytes / 2 >= newest.bytes, age(newest, now));
@@ -83,7 +89,7 @@ fn is_outdated(newest: &BackupRecord, bytes: u64, now: i64) -> bool {
 }
 
 impl BackupRunner {
-    /// Whether a plan without a timetable needs a full backup now.
+    /// Whether a plan without an interval or schedule needs a full backup now.
     pub(super) fn is_chain_due(&self, now: i64) -> bool {
         let (Some(catalogue), Some(span)) = (&self.cached_catalogue, self.plan.span()) else {
             return false;
@@ -96,7 +102,7 @@ impl BackupRunner {
             let cost = log.log_cost().unwrap_or(0);
             (LogProgress { entry: log.archived, cost }, log.has_newest_failed_proof())
         });
-        // Each backup is followed by a proof, which may fail again.
+        // Each backup is followed by a verification that may fail again, so retry only daily.
         has_failed_proof && age(newest, now) >= DAY
             || is_long(catalogue, progress, span, now)
             || age(newest, now) >= DOUBLED_GAP
@@ -104,7 +110,7 @@ impl BackupRunner {
                 && is_outdated(newest, self.database_bytes().unwrap_or(newest.bytes), now)
     }
 
-    /// The time until the daily backup of a small database, if that lies ahead.
+    /// The time until the daily backup of a small database, or `None` if no such backup lies ahead.
     pub(super) fn daily_wait(&self, now: i64) -> Option<Duration> {
         let newest = self.cached_catalogue.as_ref()?.newest()?;
         let is_daily = self.plan.follows_log() && newest.stored_bytes < SMALL_BYTES;
@@ -120,11 +126,12 @@ impl BackupRunner {
 }
 
 impl BackupPlan {
+    /// Whether full backups are timed by the growth of the log, as described in this module.
     pub(super) fn follows_log(&self) -> bool {
         matches!(self.frequency, BackupFrequency::ByLog)
     }
 
-    /// The span of time in which `keep` promises every moment.
+    /// The time span within which `keep` guarantees that every point in time can be restored.
     pub(super) fn span(&self) -> Option<Duration> {
         self.keep?.within
     }

@@ -1,9 +1,11 @@
-//! Replaces a newest backup that a lifecycle rule has moved to cold storage, such as Glacier.
+//! Replaces a newest backup that a bucket's lifecycle rule has moved to cold storage, such as
+//! Glacier.
 //!
-//! Such a backup is intact, so it is no loss and retention treats it like any other. But a restore
-//! from it fails until the user has retrieved it, so a new backup is due. Older backups may stay
-//! cold. If the user has chosen a cold `storage_class`, a new backup would not help, and the
-//! finding is only a note. `archive::log_check` does the same for the log after the newest backup.
+//! Such a backup is intact, so it does not count as lost, and retention treats it like any other.
+//! However, a restore from it fails until the user has retrieved it, so a new backup becomes due.
+//! Older backups may stay cold. If the user has configured a cold `storage_class`, a new backup
+//! would not help, and the problem is reported only as a note. `archive::log_check` does the same
+//! for the archive log files after the newest backup.
 
 use super::target_status::{TargetState, TargetStatus, key};
 use crate::findings::FindingKind;
@@ -16,7 +18,7 @@ impl TargetState {
 }
 
 impl TargetStatus {
-    /// Records what a lookup has found. Only the newest backup matters.
+    /// Records whether a lookup found `backup` in cold storage. Ignores all but the newest backup.
     pub(super) fn record_cold(&self, backup: &BackupRecord, is_cold: bool) {
         if self.newest().is_none_or(|newest| key(&newest) != key(backup)) {
             return;
@@ -30,7 +32,8 @@ impl TargetStatus {
         !self.plan.address.stores_cold() && self.with(|state| state.cold_newest().is_some())
     }
 
-    /// The kind and the text of the finding about a cold newest backup.
+    /// Returns the kind of finding to report for a cold newest backup, and its text if the newest
+    /// backup is cold.
     pub(super) fn describe_cold(&self, state: &TargetState) -> (FindingKind, Option<String>) {
         let kind = if self.plan.address.stores_cold() {
             FindingKind::ColdStorage

@@ -1,9 +1,13 @@
-//! Validates a target for its writer. The format is that of rqlite's `-auto-backup`, extended.
+//! Validates the configuration of a backup target, and turns it into the `BackupPlan` that the
+//! target's threads run.
 //!
-//! rqlite's fields: `version`, `type`, `interval`, `no_compress`, `timestamp`, `vacuum`, `sub`.
-//! Extensions: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`,
-//! `encrypt`, `append_only`, `heartbeat`, `label`, and type `exec`. The file may also be a list of
-//! such objects.
+//! The format extends that of rqlite's `-auto-backup` file. rqlite's fields are `version`, `type`,
+//! `interval`, `no_compress`, `timestamp`, `vacuum` and `sub`. Quorlite adds `schedule`, `keep`,
+//! `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`, `encrypt`, `append_only`,
+//! `heartbeat`, `label`, and the type `exec`. `log` enables the archive (the Raft log stored
+//! between backups), and `prove` its verification after each backup. The file may also hold a list
+//! of such objects.
+//!
 //! Unknown fields are rejected, so that a typo cannot silently disable a backup.
 
 use std::collections::BTreeSet;
@@ -31,7 +35,7 @@ use crate::{archive, os};
 /// Default number of bytes to leave free on each disk that a backup writes to.
 const MIN_FREE_DEFAULT: u64 = 64 << 20;
 
-/// A shorter `log` is a number without its unit, which counts as nanoseconds.
+/// A shorter `log` interval is most likely a number without a unit, which is read as nanoseconds.
 const LOG_EVERY_MIN: Duration = Duration::from_millis(10);
 
 /// The compression format of a backup.
@@ -42,7 +46,7 @@ pub(super) enum BackupCompression {
     None,
 }
 
-/// All backup settings except the target.
+/// The validated settings of one target.
 #[derive(Clone)]
 pub(super) struct BackupPlan {
     pub(super) frequency: BackupFrequency,
@@ -55,23 +59,25 @@ pub(super) struct BackupPlan {
     pub(super) keep: Option<RetentionPolicy>,
     /// Bytes of disk space to leave free.
     pub(super) min_free: os::FreeMargin,
+    /// The settings of the archive, if the target has one.
     pub(super) log: Option<archive::ArchiveSettings>,
     pub(super) keys: EncryptionKeys,
-    /// Whether nothing at the target is replaced or removed by this node.
+    /// Whether this node never replaces or removes a file at the target.
     pub(super) is_append_only: bool,
     pub(super) heartbeat: Option<MonitorHeartbeat>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
     pub(super) address: BackendConfig,
-    /// Whether it has come through the API, and not from the box's own file.
+    /// Whether the target was added through the API, as opposed to this host's `-auto-backup` file.
     pub(super) is_from_cluster: bool,
-    /// The safeguards as they are written.
+    /// The safeguards (retention, `append_only`, encryption) as the configuration states them.
     pub(super) stated: Safeguards,
-    /// Says why an earlier safeguard is in effect in their place.
+    /// Set if an earlier safeguard stays in effect in place of the stated one, with a message that
+    /// explains why. See `file_guard`.
     pub(super) held: Option<String>,
 }
 
-/// Why the file of a flag cannot be used.
+/// The reason why the configuration file or URL of a flag cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigFileError {
     #[error("failed to read {flag} file: {}: {error}", path.display())]
@@ -92,7 +98,7 @@ impl BackupPlan {
         BackendConfig { is_append_only: self.is_append_only, ..self.address.clone() }
     }
 
-    /// The target as a reader names it.
+    /// The target's location, in the form that the `restore` module reads from.
     pub(super) fn location(&self) -> TargetLocation {
         let mut location = TargetLocation::new(self.address.clone());
         (location.label, location.lacks_log) = (self.label.clone(), self.log.is_none());
@@ -116,7 +122,8 @@ impl BackupCompression {
     }
 }
 
-/// Reads the file or URL of `flag`, with the variables of the process environment.
+/// Reads and parses the file or URL given for `flag`, expanding the environment variables of the
+/// process.
 pub(super) fn read_file<T>(
     flag: &'static str,
     path: &Path,
@@ -140,7 +147,7 @@ pub(super) fn read(
     read_file("auto-backup", path, |text, lookup| parse(text, lookup, folder))
 }
 
-/// Returns at least one target.
+/// Parses the text of `-auto-backup`. On success there is at least one target.
 pub(super) fn parse(
     text: &str,
     lookup: EnvLookup<'_>,
@@ -171,7 +178,8 @@ fn context(folder: &Path) -> Context {
     Context { folder: folder.to_owned(), stop: Stop::default() }
 }
 
-/// Gives each archive its number, and each of several commands its own catalogue.
+/// Numbers the archives. If several targets are commands, gives each its own catalogue (list of
+/// backups).
 fn tell_apart(mut all: Vec<(BackupPlan, BackupTarget)>) -> Vec<(BackupPlan, BackupTarget)> {
     let commands = all.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Command).count();
     let mut archives = 0;
@@ -187,7 +195,7 @@ fn tell_apart(mut all: Vec<(BackupPlan, BackupTarget)>) -> Vec<(BackupPlan, Back
     all
 }
 
-/// Validates a target for the node with the data directory `folder`.
+/// Validates a target for the node with the data directory `data_dir`.
 pub(super) fn plan(
     spec: TargetSpec,
     folder: &Path,
@@ -252,7 +260,8 @@ pub(super) fn keep(
     has_log: bool,
 ) -> Result<Option<RetentionPolicy>, ConfigError> {
     let keep = fields.take("keep").map(RetentionPolicy::parse).transpose()?;
-    // With one backup, the moment before a mistake would be gone as soon as the next is taken.
+    // With only one backup, the state before a mistake would be lost as soon as the next backup is
+    // taken.
     Ok(keep.map(|keep| {
         if has_log && keep.within.is_none() {
             RetentionPolicy { count: keep.count.max(2), ..keep }

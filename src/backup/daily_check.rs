@@ -1,20 +1,24 @@
-//! The daily check that a target still has all the files which the promised moments need.
+//! The daily check that a backup target still has every file needed to restore the points in time
+//! that `keep` guarantees.
 //!
-//! Its time and its result are in the archive's index, so they outlast a restart and a change of
-//! leader. It runs in the `backup` thread, so retention removes no backup meanwhile.
+//! These files are the full backups and the archive (the Raft log stored between them, here "the
+//! log"). The time and result of the check are stored in the archive's index, so they survive a
+//! restart and a change of leader. The check runs on the `backup` thread, so retention cannot
+//! remove a backup meanwhile.
 //!
 //! | target | what is checked |
 //! |---|---|
 //! | a bucket | names, sizes and the service's checksums |
-//! | a folder | all bytes of the log and of some backups; size and time of the others |
+//! | a directory | all bytes of the log and of some backups; size and time of the others |
 //! | a command with `list` | that each file exists |
 //! | a target without a listing | that the newest backup exists; its log is downloaded |
 //!
 //! A loss raises the alarm, stops the heartbeat, and makes a full backup due. The alarm ends at the
-//! next check, or with that backup if other files still give every moment.
+//! next check, or already with that backup if the remaining files can restore every point in time.
 //!
-//! While a span reaches back before the cluster's first backup, the earlier timelines are checked
-//! too. That needs a listing, and downloads their log once. A loss there causes no backup.
+//! While the time span of `keep` reaches back before the cluster's first backup, the earlier
+//! timelines (the histories of the clusters that used the target before) are checked too. This
+//! needs a listing, and downloads their log once. A loss in an earlier timeline causes no backup.
 
 use std::time::Duration;
 
@@ -31,17 +35,19 @@ use crate::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
 /// An hour less than a day, so that a slow or repeated check still ends within the day.
 const CHECK_EVERY_MS: i64 = 23 * 3_600_000;
 
-/// A check vouches for the log this long. The next one has two hours to end.
+/// How long the log counts as intact after a check. This gives the next check two hours to finish.
 const CHECK_VALID: Duration = Duration::from_hours(25);
 
-/// Pause after a check that has failed. Each attempt may list the target.
+/// The pause after a failed check, since each attempt may list the target.
 const CHECK_RETRY: Duration = Duration::from_mins(10);
 
-/// In a folder, this many of the newest backups are read, and the one where the log begins. Hourly
-/// backups would otherwise keep the disk busy. The others are known by their size and time.
+/// In a directory, this many of the newest backups are read in full, plus the one where the log
+/// begins. Reading all of them would keep the disk busy if backups are hourly, so the others are
+/// checked by size and time.
 pub(super) const BACKUPS_READ_MAX: usize = 4;
 
-/// Stands for the last entry of a log whose last file is lost. JSON readers keep it exact.
+/// Stands in for the last entry of a log whose last file is lost. It is the largest integer that
+/// all JSON readers represent exactly.
 const UNKNOWN_END: u64 = (1 << 53) - 1;
 
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +59,9 @@ enum DailyCheckError {
 }
 
 impl TargetStatus {
-    /// Time since a verified backup and its log last gave the database. If the check is overdue,
-    /// it is the time since the last one.
+    /// The time since a verified backup plus the log could last restore the current database. If
+    /// the check is overdue, this is the time since the last check. Returns `None` unless backups
+    /// are timed by the log (see `chain`).
     pub(super) fn log_age(&self) -> Option<Duration> {
         if !self.plan.follows_log() {
             return None;
@@ -94,7 +101,8 @@ impl BackupRunner {
         })
     }
 
-    /// Checks the target, and hands the result to the archive. A loss makes a backup due there.
+    /// Checks the target and passes the result to the archive, which makes a backup due if a file
+    /// is lost.
     pub(super) fn check_target(&mut self) {
         let checked = match LogCheck::new(&self.status.archive, &self.stop) {
             Some(mut check) => self.find_losses(&mut check).map(|found| {
@@ -157,7 +165,7 @@ impl BackupRunner {
             loss.found_entry = same.map_or(check.archived, |it| it.found_entry);
             loss.is_recent = same.is_none();
         }
-        // What was not looked at stays lost until it expires.
+        // An earlier loss that this check did not examine stays recorded until it expires.
         for old in known {
             let is_unseen = if old.is_backup {
                 old.found_entry > expired && !intact.contains(&&old.file)
@@ -185,7 +193,8 @@ impl BackupRunner {
         self.plan.span().is_none_or(|span| age_ms >= os::milliseconds(span))
     }
 
-    /// Checks the timelines before this one. They have the moments before its first backup.
+    /// Checks the earlier timelines, which hold the points in time before this timeline's first
+    /// backup.
     fn check_earlier(
         &mut self,
         check: &LogCheck,
@@ -197,11 +206,11 @@ impl BackupRunner {
         });
         let names = store.timelines()?;
         let earlier: Vec<_> = names.iter().take_while(|it| **it != check.index.timeline).collect();
-        // The later ones come first, because their leaders may have reported a loss already.
+        // Check the later timelines first, because their leaders may already have reported a loss.
         for timeline in earlier.into_iter().rev() {
             let (index, losses) = if let Some(index) = store.index_of_ended(timeline)? {
                 let mut losses = self.check_timeline(check, catalogue, &index)?;
-                // Its cluster may still run, and remove what has expired.
+                // The timeline's cluster may still be running and removing expired files.
                 let now = store.stored_index(timeline)?.unwrap_or_default();
                 let is_base = |name: &str| now.bases.iter().any(|base| base.name == name);
                 losses.retain(
@@ -235,7 +244,7 @@ impl BackupRunner {
         Ok(all)
     }
 
-    /// The losses of an earlier timeline within the span.
+    /// Returns the losses of an earlier timeline within the time span of `keep`.
     fn check_timeline(
         &mut self,
         check: &LogCheck,
@@ -252,7 +261,8 @@ impl BackupRunner {
         let last = index.file_count().checked_sub(1).map(|at| check.store.summary(index, at));
         let last =
             last.transpose()?.map_or(Some((0, None)), |it| it.ok().map(|it| (it.last, it.time)));
-        // Where others remove the old files, an absent end may have expired.
+        // At an append-only target something else removes old files, so a missing last file may
+        // simply have expired.
         let has_ended = last.and_then(|it| it.1).is_none_or(|at| self.is_before_span(since(at)));
         let mut losses = Vec::new();
         if self.plan.is_append_only && has_ended && bases.iter().all(is_old) {
@@ -276,8 +286,9 @@ impl BackupRunner {
         Ok(losses)
     }
 
-    /// The position of the backup from which the log is checked, and whether the older backups are
-    /// checked too. Where others remove the old files, their absence is no loss.
+    /// Returns the position of the backup from which the log is checked, and whether older backups
+    /// are checked too. If something other than this node removes old files, their absence is not a
+    /// loss.
     fn first_promised(&self, all: &[(&BackupRecord, BaseBackup)], can_list: bool) -> (usize, bool) {
         let newest = all.len().saturating_sub(1);
         if !can_list {
@@ -289,19 +300,22 @@ impl BackupRunner {
         (all.iter().rposition(|(it, _)| self.is_before_span(age_of(it))).unwrap_or(0), false)
     }
 
-    /// True if only a download could tell.
+    /// Whether the stored file has the recorded SHA-256. Also true if only a download could
+    /// determine that.
     pub(super) fn has_same_digest(&self, backup: &BackupRecord) -> Result<bool, BackupError> {
         let found = self.target.backend.digest(&backup.name)?;
         Ok(found.is_none() || backup.stored_sha256.is_none() || found == backup.stored_sha256)
     }
 }
 
-/// Whether a check of this time must be repeated. A time in the future is from a wrong clock.
+/// Whether a check made at `last` (Unix milliseconds) must be repeated. A time in the future comes
+/// from a wrong clock, and counts as old.
 pub(super) fn is_old(last: i64) -> bool {
     !(0..CHECK_EVERY_MS).contains(&os::unix_milliseconds().saturating_sub(last))
 }
 
-/// In milliseconds. The clock may have jumped, so the counted age comes first.
+/// The age in milliseconds. The age counted by the leaders is preferred, because the clock may have
+/// jumped.
 fn age_of(backup: &BackupRecord) -> i64 {
     backup.age.map_or(os::unix_milliseconds().saturating_sub(backup.taken_at), |age| age.ms)
 }

@@ -1,4 +1,4 @@
-//! Why a backup fails.
+//! The errors of an automatic backup.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +8,8 @@ use crate::backends::BackendError;
 use crate::db::load::LoadError;
 use crate::encrypt::WasEncrypted;
 
-/// The timetable decides when the next attempt is made. In the variants, `target` is a description.
+/// The reason why a backup failed. `Timetable` decides when to retry. In the variants, `target`
+/// describes the destination for the user.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupError {
     #[error(transparent)]

@@ -1,10 +1,14 @@
-//! Applies the rule of [`Safeguards`] to the file or URL of `-auto-backup`.
+//! Keeps an edit of the `-auto-backup` file or URL from accidentally weakening a target's
+//! [`Safeguards`] (retention, `append_only` and encryption).
 //!
-//! A start must not fail over such an edit, and nobody is there to ask. So the node remembers the
-//! safeguards in effect, keeps one that an edit has dropped without saying so, and reports that.
+//! The API can refuse such a change. For the file, a start must not fail because of the edit, and
+//! there is no user to ask. The node therefore records the safeguards in effect in its data
+//! directory. If an edit drops one without saying so explicitly, the node keeps it and reports
+//! that.
 //!
-//! It keeps `append_only` and the longer retention, and sends nothing in clear. Any other shorter
-//! `keep` takes effect with a warning. So does `"6m"` in the file of a new target.
+//! In that case the node keeps `append_only` and the longer retention, and sends nothing
+//! unencrypted. Any other shortening of `keep` takes effect with a warning. So does `"6m"`
+//! (minutes, easily mistaken for months) for a new target.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,21 +22,23 @@ use crate::storage::durable;
 
 const FILE_NAME: &str = "backup-guards.json";
 
-/// The safeguards that were last in effect on this box, by destination.
+/// The safeguards that were last in effect on this host, by destination.
 pub(super) struct FileGuard {
     path: PathBuf,
     known: BTreeMap<String, Safeguards>,
 }
 
 impl FileGuard {
-    /// If the data directory has no readable record, the file counts as it is written.
+    /// Loads the recorded safeguards. If there is no readable record, the configuration applies as
+    /// written.
     pub(super) fn open(data: &Path) -> Self {
         let path = data.join(FILE_NAME);
         let bytes = durable::read(&path).ok().flatten().unwrap_or_default();
         Self { path, known: serde_json::from_slice(&bytes).unwrap_or_default() }
     }
 
-    /// Gives the plans of a file the safeguards that they must keep.
+    /// Puts the safeguards that must not be dropped back into the plans read from the file, and
+    /// logs warnings.
     pub(super) fn admit(&self, plans: &mut [BackupPlan]) {
         for plan in plans {
             let place = TargetDestination::of(&plan.address).describe();
@@ -46,7 +52,8 @@ impl FileGuard {
         }
     }
 
-    /// The cluster's targets count too, because a target of the file may later stand in for one.
+    /// Records the safeguards of the running targets. This includes the cluster's targets, because
+    /// a target in the file may later take the place of one of them.
     pub(super) fn remember(&mut self, running: &[BackupPlan]) {
         let before = json!(self.known);
         for plan in running {
@@ -67,7 +74,7 @@ impl FileGuard {
 
 fn key_of(plan: &BackupPlan) -> String {
     match TargetDestination::on_this_box(&plan.address) {
-        // Several commands can have one id.
+        // Several commands can have the same id.
         command @ TargetDestination::Command { .. } => command.id() + &plan.label,
         other => other.id(),
     }
@@ -89,12 +96,14 @@ impl BackupPlan {
                 Lapse::AppendOnly if self.timestamp && self.address.can_list() => {
                     self.is_append_only = true;
                 }
-                // These settings cannot run append-only, but they need not remove a backup.
+                // These settings cannot run append-only, but they can at least avoid removing
+                // backups.
                 Lapse::AppendOnly => self.keep = None,
                 Lapse::DefaultRetention | Lapse::Minutes(_) if self.stated.shortens(old) => {
                     self.keep = self.keep.and(self.stated.keep_with(old));
                 }
-                // The catalogue shows the encryption, and no clear backup follows an encrypted one.
+                // A dropped encryption needs no action here: the catalogue records that the last
+                // backup was encrypted, and an unencrypted one is then refused.
                 Lapse::DefaultRetention | Lapse::Minutes(_) | Lapse::Encryption => continue,
             }
             self.held = Some(format!(

@@ -1,4 +1,5 @@
-//! Detects edits of the file of `-auto-backup`, and of the key files that it names, by hashes.
+//! Detects edits of the `-auto-backup` file, and of the key files that it refers to, by comparing
+//! hashes. `reload` polls this to apply changes without a restart.
 
 use std::path::{Path, PathBuf};
 
@@ -23,13 +24,13 @@ impl ConfigFingerprint {
         Self { path: path.to_owned(), file, keys }
     }
 
-    /// The same files as they are now. A pipe can be read only once, and so never changes.
+    /// Hashes the same files again. A pipe can be read only once, so it counts as unchanged.
     pub(super) fn now(&self) -> Self {
         if self.file.is_some() { Self::read(&self.path) } else { self.clone() }
     }
 }
 
-/// The values in `encrypt` that may name files.
+/// Returns the values under `encrypt` that may be paths of key files.
 fn key_files(path: &Path) -> Vec<PathBuf> {
     let all = config::read_file("auto-backup", path, |text, lookup| {
         TargetSpec::parse_each(text, lookup, |spec| {

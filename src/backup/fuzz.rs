@@ -1,4 +1,5 @@
-//! Fuzz targets for configurations and catalogues.
+//! Fuzz targets for the parsers of backup configurations and of catalogues (the lists of backups at
+//! a target).
 
 use std::path::Path;
 
@@ -16,7 +17,7 @@ pub(crate) fn configuration(data: &[u8]) {
         let again = TargetUrl::parse(&printed).expect("a printed URL is valid");
         assert_eq!(again.to_json(), url.to_json(), "it is the same target");
     }
-    // A recipient may name any file, also one that never ends.
+    // A recipient may be the path of any file, including an endless one such as `/dev/zero`.
     let is_endless = text.contains("dev") || text.contains("proc") || text.contains(['\\', '%']);
     let has = |word| text.to_ascii_lowercase().contains(word);
     if is_endless && ["encrypt", "recipient", "ca_cert", "credentials"].into_iter().any(has) {

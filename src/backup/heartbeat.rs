@@ -1,4 +1,7 @@
-//! Calls a URL after each good backup, so that a monitor notices when the calls end.
+//! Calls the `heartbeat` URL of a backup target after each successful backup, so that an external
+//! monitoring service can raise an alarm when the calls stop.
+//!
+//! The calls run on their own thread, which the `backup` thread wakes.
 
 use std::io::{self, Read as _};
 use std::time::Duration;
@@ -11,11 +14,12 @@ use crate::fields::ConfigError;
 use crate::os::{Sleeper, Worker};
 use crate::{outbound, proxy, tls};
 
-/// A monitor answers at once. A stop waits no longer than [`STOP_MAX`] for it.
+/// The timeout of a call. Monitoring services respond quickly. A shutdown waits no longer than
+/// [`STOP_MAX`] for a call.
 const CALL_MAX: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_secs(1);
 
-/// A refusal is a few words.
+/// How much of the response is read. A refusal is only a few words long.
 const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// A lost call would raise a false alarm, so it is repeated after these pauses.
@@ -24,7 +28,7 @@ const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(20)];
 #[derive(Clone)]
 pub(super) struct MonitorHeartbeat {
     agent: Agent,
-    /// It is a secret, because whoever knows it can silence the monitor.
+    /// The URL is a secret, because anyone who knows it can suppress the alarm.
     url: Uri,
 }
 
@@ -48,8 +52,8 @@ impl MonitorHeartbeat {
         Ok(Self { agent: agent.map_err(ConfigError::rule)?, url })
     }
 
-    /// Starts a thread that calls the URL whenever it is woken. `report` gets each failure, and
-    /// `None` for a success.
+    /// Starts a thread that calls the URL whenever it is woken. After each call, `report` receives
+    /// the error message, or `None` on success.
     pub(super) fn start(
         self,
         report: impl Fn(Option<String>) + Send + 'static,
@@ -76,13 +80,14 @@ impl MonitorHeartbeat {
             return Err(HeartbeatError::Status(answer.status().as_u16()));
         }
         let mut start = Vec::new();
-        // The status stands if the rest of the answer is lost.
+        // The successful status counts even if the body cannot be read.
         answer.into_body().into_reader().take(ANSWER_BYTES_MAX).read_to_end(&mut start).ok();
         refusal(&start).map_or(Ok(()), |why| Err(HeartbeatError::Ignored(why)))
     }
 }
 
-/// Healthchecks.io and older versions of Uptime Kuma refuse a call with status 200.
+/// Returns the reason if the response body is a refusal. Healthchecks.io and older versions of
+/// Uptime Kuma refuse a call with status 200.
 fn refusal(answer: &[u8]) -> Option<&'static str> {
     let is_refused = serde_json::from_slice::<Value>(answer).is_ok_and(|it| it["ok"] == false);
     match answer.trim_ascii() {

@@ -1,4 +1,5 @@
-//! What a backup needs from the node. It is a trait, so that simulations can replace the node.
+//! The node operations that an automatic backup needs: leadership checks and snapshots of the
+//! database. They form a trait so that simulations can replace the node.
 
 use std::time::Duration;
 
@@ -9,28 +10,29 @@ use crate::db::running::{ListedWork, WorkClient, WorkKind};
 use crate::db::verdict::DataVersion;
 use crate::node::{Content, Handle};
 
-/// A new leader applies the entries of its predecessor within this time.
+/// How long to wait for a new leader to apply the entries of its predecessor.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The node operations that a backup needs.
 pub(super) trait BackupHost: Send {
-    /// Whether this node is the one to take backups now.
+    /// Whether this node is the leader and is ready to take backups.
     fn is_due(&self) -> bool;
 
     /// Confirms leadership with a majority and returns the term.
     fn confirm_lead(&self) -> Result<u64, NotLeading>;
 
-    /// Tells another thread whether this node still leads in `term`, as far as it knows.
+    /// Returns a closure with which another thread can check whether this node still considers
+    /// itself the leader in `term`.
     fn watch_lead(&self, _term: u64) -> Box<dyn Fn() -> bool + Send + Sync> {
         Box::new(|| true)
     }
 
-    /// Puts a backup into the list of running work.
+    /// Registers a backup in the node's list of running work.
     fn begin_work(&self) -> Option<ListedWork> {
         None
     }
 
-    /// The names that the cluster had before its takeovers, and those of their losers.
+    /// The names that the cluster had before its takeovers (manual failovers), and the names of the
+    /// losing sides.
     fn replaced(&self) -> Vec<String> {
         Vec::new()
     }
@@ -43,13 +45,13 @@ pub(super) trait BackupHost: Send {
     /// The tag that a backup taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
 
-    /// Waits briefly until the database has what earlier leaders have committed.
+    /// Waits briefly until the entries committed by earlier leaders are applied.
     fn catch_up(&self) {}
 
-    /// The lineage of the database.
+    /// The lineage of the database, which records the states that it descends from.
     fn lineage(&self) -> Lineage;
 
-    /// Identifies the data.
+    /// Identifies the current state of the data.
     fn position(&self) -> DataVersion {
         DataVersion::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
     }
@@ -57,7 +59,7 @@ pub(super) trait BackupHost: Send {
     /// Whether the database has no tables or other schema objects.
     fn is_empty(&self) -> Result<bool, BackupError>;
 
-    /// The size that a backup taken now would have before packing, if it can be told.
+    /// The uncompressed size that a backup taken now would have, if it is known.
     fn database_bytes(&self) -> Option<u64> {
         None
     }
@@ -65,8 +67,9 @@ pub(super) trait BackupHost: Send {
     /// Whether the database is known to be damaged.
     fn is_damaged(&self) -> bool;
 
-    /// Pins a snapshot of the database without blocking writes. After a load, the `archive` with
-    /// this number gets the database as the load left it.
+    /// Pins a snapshot of the database without blocking writes. After a load (a replacement of the
+    /// whole database), the archive with the number `archive` gets the state right after that load
+    /// instead.
     fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
 }
 
@@ -102,7 +105,7 @@ impl BackupHost for Handle {
     }
 
     fn catch_up(&self) {
-        // A damaged database applies nothing, and its backup is needed all the more.
+        // Ignore a timeout: a damaged database applies no entries, and needs a backup all the more.
         self.wait_applied(APPLY_WAIT_MAX).ok();
     }
 

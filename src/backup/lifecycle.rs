@@ -1,7 +1,9 @@
-//! Compares the lifecycle rules of a bucket with what `keep` promises.
+//! Compares the lifecycle rules of a backup bucket with the retention that `keep` guarantees.
 //!
-//! The node never changes a rule, and never removes an old version of an object. The owner may rely
-//! on versions after a break-in.
+//! The leader reads the rules periodically, and reports a rule that removes files which restores
+//! still need, or a bucket whose old object versions grow without limit. The node never changes a
+//! rule, and never removes an old version of an object, because the operator may depend on those
+//! versions after a break-in.
 
 use std::time::Duration;
 
@@ -12,22 +14,25 @@ use crate::backends::BucketLifecycle;
 use crate::findings::FindingKind;
 use crate::os;
 
-/// A rule takes a day at least to remove a file. Each reading is three requests at most.
+/// How often the rules are read. A rule needs at least a day to remove a file, and each read costs
+/// at most three requests.
 const READ_EVERY: Duration = Duration::from_hours(12);
 
-/// Days by which a full backup may be late before a lifecycle rule shortens the span.
+/// The number of days by which a full backup may be late before a lifecycle rule cuts into the
+/// retention span.
 const SPARE_DAYS: u64 = 2;
 
 const THEN: &str = "Then run: quorlite backups now";
 
 impl BackupPlan {
-    /// The days that a lifecycle rule should leave files alone; `None` without `keep`.
+    /// The number of days for which a lifecycle rule should keep files, or `None` without `keep`.
     pub(super) fn lifecycle_days(&self) -> Option<u64> {
         self.keep.and(self.needed_days()).map(|days| days.saturating_add(SPARE_DAYS))
     }
 
-    /// The age of the oldest file that is needed. The oldest moment of the span needs the full
-    /// backup before it. Without `keep`, a backup must last until the next.
+    /// The age in days of the oldest file that is still needed. Restoring the oldest point in the
+    /// retention span needs the full backup before it. Without `keep`, a backup must last until the
+    /// next one.
     fn needed_days(&self) -> Option<u64> {
         let (longest, usual) = match &self.frequency {
             BackupFrequency::Every(gap) => (os::milliseconds(*gap), os::milliseconds(*gap)),
@@ -42,7 +47,7 @@ impl BackupPlan {
         Some(days.max(keep.daily).max(weeks).max(months))
     }
 
-    /// The text and the fix, if a rule removes files that are needed.
+    /// Returns the problem and its fix if a rule removes files that are still needed.
     fn early_expiry(&self, rules: BucketLifecycle, place: &str) -> Option<(String, String)> {
         let (days, needed) = (rules.expiry_days?, self.needed_days()?);
         let advised = needed.saturating_add(SPARE_DAYS);
@@ -54,7 +59,8 @@ impl BackupPlan {
         (days < needed).then_some((text, fix))
     }
 
-    /// The text and the fix, if the removals of `keep` free nothing.
+    /// Returns the problem and its fix if removals by `keep` free no space because the bucket keeps
+    /// old versions.
     fn kept_versions(&self, rules: BucketLifecycle, place: &str) -> Option<(String, String)> {
         let text = format!(
             "the bucket of {place} keeps removed files as old versions, so it grows without limit"
@@ -71,7 +77,8 @@ impl BackupRunner {
             && self.status.gauges().failures == 0
     }
 
-    /// A bucket that does not answer leaves the findings as they are.
+    /// Reads the rules and updates the findings (reported problems). They stay unchanged if the
+    /// bucket does not respond.
     pub(super) fn check_rules(&mut self) {
         let Some(newest) = self.status.newest() else { return };
         self.rules_read_at = Some(os::now());
@@ -81,7 +88,8 @@ impl BackupRunner {
         }
     }
 
-    /// Only the leader would learn that a rule has been mended.
+    /// Clears the findings when leadership changes, because only the leader would notice that a
+    /// rule has been fixed.
     pub(super) fn forget_rules(&mut self) {
         self.rules_read_at = None;
         self.record_rules(BucketLifecycle::default());

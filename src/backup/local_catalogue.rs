@@ -1,8 +1,11 @@
-//! A catalogue stored in every node's data directory. The highest sequence number wins.
+//! Stores the catalogue (the list of backups) of a command target in every node's data directory.
 //!
-//! The real destination of a command is unknown, so the leader keeps the catalogue and sends it to
-//! the other nodes. A changed command counts as a new target and starts a new catalogue. Of
-//! several commands, each has a file of its own.
+//! Other targets hold their own catalogue, but the real destination of a command is unknown. The
+//! leader therefore keeps the catalogue locally and sends it to the other nodes. When copies
+//! differ, the highest sequence number wins.
+//!
+//! A changed command counts as a new target and starts a new catalogue. If there are several
+//! commands, each has its own file, and messages about it are nested under the key `apart`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,12 +27,12 @@ const FILE_NAME: &str = "auto-backups.json";
 pub struct Keeper(PathBuf);
 
 impl Keeper {
-    /// Names the local catalogue of this data directory.
+    /// Refers to the catalogue in the given data directory, without reading it.
     pub fn new(folder: &Path) -> Self {
         Self(folder.join(FILE_NAME))
     }
 
-    /// The local catalogue of one of several commands, which its SHA-256 identifies.
+    /// The local catalogue for one of several commands, identified by the command's SHA-256.
     fn for_command(&self, command_hash: &str) -> Self {
         let short: String = command_hash.chars().filter(char::is_ascii_hexdigit).take(16).collect();
         Self(self.0.with_file_name(format!("auto-backups-{short}.json")))
@@ -39,8 +42,8 @@ impl Keeper {
         durable::read(&self.0)
     }
 
-    /// Handles another node's request. Stores the catalogue in it unless the local one is newer,
-    /// and returns the local one.
+    /// Handles another node's request. Stores the catalogue from the request unless the local one
+    /// is newer, and returns the resulting local catalogue.
     pub fn answer(&self, question: &Value) -> Value {
         match question["apart"]["place"].as_str() {
             Some(command_hash) => {
@@ -76,7 +79,7 @@ pub(super) struct ReplicatedCatalogue {
     /// Identifies the command that stores the backups.
     command_hash: String,
     pub(super) peers: Option<Arc<dyn Peers>>,
-    /// Whether there are other commands beside this one.
+    /// Whether several command targets are configured, so that each has its own file.
     pub(super) is_per_command: bool,
 }
 
@@ -93,7 +96,7 @@ impl ReplicatedCatalogue {
             parsed(Some(bytes))
                 .is_some_and(|known| known.place.as_ref() == Some(&self.command_hash))
         };
-        // The configuration may have had another number of commands before.
+        // The catalogue may be under the other file name, if the number of commands has changed.
         let before = self.local_catalogue(!self.is_per_command).read()?.filter(is_own);
         let own = self.local_catalogue(self.is_per_command).read()?;
         let answers = self.ask_all(json!({}));
@@ -126,7 +129,7 @@ impl ReplicatedCatalogue {
         if is_per_command { self.own.for_command(&self.command_hash) } else { self.own.clone() }
     }
 
-    /// Asks all other nodes at once; nodes that do not answer are left out.
+    /// Sends a request to all other nodes concurrently. Nodes that do not respond are left out.
     fn ask_all(&self, mut question: Value) -> Vec<Value> {
         if !self.is_per_command {
             return self.ask_each(&question);

@@ -1,45 +1,51 @@
 //! Automatic backups on a schedule, and automatic restore at the first start.
 //!
-//! A *target* is a configured destination of backups, and its *catalogue* lists them. Each target
-//! has a `backup` thread, which takes backups only on the leader. Scheduling and the retention
-//! policy are pure code. The module `backends` does the I/O, `archive` stores the log between the
-//! backups, and the top-level `restore` reads both.
+//! A *target* is a configured destination of backups: a directory, a bucket or a command. Its
+//! *catalogue* is a JSON file that lists the backups stored there. Targets come from the node's
+//! `-auto-backup` file or from the cluster state (the replicated map of users, targets and
+//! settings). The validated settings of a target are its *plan*.
+//!
+//! Every node runs one `backup` thread per target, but only the leader takes backups. The thread
+//! copies and verifies the database, uploads the result, and removes old backups. Scheduling and
+//! the retention policy are pure code. The module `backends` does the I/O, `archive` stores the
+//! Raft log between the backups for point-in-time recovery, and the top-level `restore` module
+//! reads both.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `spec`, `config` | the description of a target; the plan of its writer |
+//! | `spec`, `config` | parsing a target; validating it into a plan |
 //! | `safeguards`, `file_guard` | which changes of a target are safe; the same for `-auto-backup` |
-//! | `shared` | the targets that the cluster keeps, and how they combine with `-auto-backup` |
-//! | `startup`, `needs` | the targets before the node runs; their memory |
-//! | `fingerprint`, `reload` | noticing that the file has changed; applying a change |
+//! | `shared` | targets in the cluster state, and how they combine with `-auto-backup` |
+//! | `startup`, `needs` | the targets before the node runs; the memory that they need |
+//! | `fingerprint`, `reload` | detecting and applying changes of the configuration |
 //! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
-//! | `chain` | when a plan without a timetable takes a full backup |
-//! | `lifecycle` | whether the rules of a bucket agree with `keep` |
-//! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
+//! | `chain` | when a plan without an interval or schedule takes a full backup |
+//! | `lifecycle` | whether the lifecycle rules of a bucket agree with `keep` |
+//! | `requests`, `on_demand` | requests to the `backup` thread; `quorlite backups now` |
 //! | `pinning` | named backups that retention never removes |
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
-//! | `answers` | what the client and other members are told |
-//! | `host` | what a backup needs from the node |
+//! | `answers` | the JSON messages for the client and for other members |
+//! | `host` | the node operations that a backup needs |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
-//! | `reconcile` | keeping the catalogue in step with the files at the target |
-//! | `daily_check` | noticing that a file of the promised span is lost or changed |
-//! | `backup_check` | the same at a target without a log |
-//! | `cold_storage` | replacing a newest backup that cannot be read at once |
+//! | `reconcile` | keeping the catalogue consistent with the files at the target |
+//! | `daily_check` | detecting lost or changed files that restores depend on |
+//! | `backup_check` | the same for a target without an archive |
+//! | `cold_storage` | replacing a newest backup that was moved to cold storage |
 //! | `acceptance` | starting at a new, emptied or swapped target |
-//! | `restorable` | whether a plain restore would give this cluster's state; claims |
-//! | `policy`, `retention` | which backups stay; removing the others |
-//! | `replaced` | the same for the clusters that this one has replaced |
+//! | `restorable` | whether a default restore would return this cluster's data |
+//! | `policy`, `retention` | which backups are kept; removing the others |
+//! | `replaced` | retention for the clusters that this one has replaced |
 //! | `prune` | removing backups from another machine |
 //! | `target` | a storage backend with its catalogue |
 //! | `local_catalogue` | the catalogue that the nodes keep for a target of type `exec` |
 //! | `restore` | loading a backup into a new cluster |
-//! | `carry` | the cluster's settings at an encrypted target |
+//! | `carry` | storing the cluster's settings at an encrypted target |
 //! | `page_repair` | replacing corrupt pages from the backups and the archive |
-//! | `target_status`, `status` | the status of one target, and of all |
-//! | `target_findings`, `box_checks` | what is wrong with one target; with this box's way to it |
-//! | `heartbeat` | telling a monitor of each good backup |
-//! | `error` | why a backup fails |
+//! | `target_status`, `status` | the status of one target, and of all targets |
+//! | `target_findings`, `local_checks` | problems of a target; problems of this host's access to it |
+//! | `heartbeat` | notifying a monitoring service of each successful backup |
+//! | `error` | the errors of a backup |
 
 mod acceptance;
 mod answers;
@@ -155,7 +161,7 @@ pub struct Configured {
 }
 
 impl Configured {
-    /// Reads the configuration. `folder` is the data directory.
+    /// Reads the `-auto-backup` configuration at `path`. The second argument is the data directory.
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
         config::read(path, folder).map(Self::of).map_err(|error| error.to_string())
     }
@@ -179,7 +185,8 @@ impl Configured {
         self.board.archives().len()
     }
 
-    /// Makes the node keep its whole log until the archives know which part they need.
+    /// Makes the node keep its whole Raft log until the archives have determined which entries they
+    /// still need.
     pub fn keep_log(&self, node: &Handle) {
         if self.board.has_archive() {
             node.keep_log_after(0);
@@ -188,8 +195,9 @@ impl Configured {
 
     /// Starts the threads of the targets. Fails only if a thread cannot be spawned.
     ///
-    /// A target may hang in any call, so only those threads touch it. The `backup` thread probes it
-    /// first, which creates a missing folder, and the others wait for that.
+    /// Any call to a target may hang, so only these threads access it. The `backup` thread probes
+    /// the target first, which creates a missing directory, and the other threads wait for that
+    /// probe.
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) = (ArchiveProgress::new(self.archives()), Thread(Vec::new()));
@@ -208,7 +216,8 @@ impl Configured {
     }
 }
 
-/// Handles a peer's request: exchanges catalogues and reports the last verified backup's age.
+/// Handles a peer's `backups` call: exchanges catalogues and reports the age of the last verified
+/// backup.
 pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
     let mut answer = json!(report(board, question));
     if let (Value::Object(all), Value::Object(more)) = (&mut answer, keeper.answer(question)) {
@@ -217,7 +226,7 @@ pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value
     answer
 }
 
-/// Reports the state of the target with the `label` in the question, or of all targets.
+/// Reports the state of the target whose `label` the request specifies, or else of all targets.
 pub(crate) fn report(board: Option<&Board>, question: &Value) -> BackupsReport {
     let question = BackupsQuestion::deserialize(question).unwrap_or_default();
     let (mut report, label) = (BackupsReport::default(), question.label.as_deref());

@@ -1,7 +1,9 @@
-//! The memory that backups need.
+//! Computes the memory that the backup targets need from the node's memory budget.
 //!
-//! It is set aside at the start. So a node with a very small budget may need a restart for a new
-//! archive or bucket: `backups add --force`, the restart, and `backups add` again.
+//! This memory is set aside when the node starts. A node with a very small budget may therefore
+//! need a restart before it can run a new archive (a target that also stores the Raft log) or
+//! bucket. The user then runs `backups add --force`, restarts the node, and runs `backups add`
+//! again.
 
 use super::config::BackupPlan;
 use crate::backends::PART_BYTES;
@@ -13,9 +15,9 @@ const ARCHIVE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BackupNeeds {
-    /// What the archives hold all the time.
+    /// The memory that the archives hold permanently.
     pub(crate) archive_bytes: u64,
-    /// What the uploads to all targets hold at once.
+    /// The memory that concurrent uploads to all buckets hold.
     pub(crate) part_bytes: u64,
 }
 
@@ -33,8 +35,8 @@ impl BackupNeeds {
         self.archive_bytes <= room.archive_bytes && self.part_bytes <= room.part_bytes
     }
 
-    /// What backups may take on a node whose budget has set `self` aside. Further archives may
-    /// take half of what ordinary requests share.
+    /// The most that backups may use on a node whose budget has set `self` aside. With a small
+    /// budget, additional archives may use half of the memory that ordinary requests share.
     pub(super) fn room(self) -> Self {
         let shares = memory::shares();
         if !shares.is_small() {
@@ -44,7 +46,7 @@ impl BackupNeeds {
         Self { archive_bytes, part_bytes: shares.block_bytes_max }
     }
 
-    /// Takes from a small budget what the archives need beyond what it has set aside.
+    /// With a small budget, reserves the memory that the archives need beyond `budgeted`.
     pub(super) fn reserve_beyond(self, budgeted: Self) -> Option<Reservation> {
         let bytes = self.archive_bytes.saturating_sub(budgeted.archive_bytes);
         (bytes > 0 && memory::shares().is_small()).then(|| memory::work().record(bytes))

@@ -1,4 +1,8 @@
 //! Takes a backup at each target on demand, for `quorlite backups now`.
+//!
+//! This code runs on the thread of the request. It sends a message to each target's `backup` thread
+//! and waits for the replies. The caller's `keep_waiting` callback is polled meanwhile, and ends
+//! the wait by returning false.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -12,12 +16,12 @@ use super::target_status::TargetStatus;
 use crate::backends::BackendError;
 use crate::findings::{FindingKind, Probe};
 
-/// How often the waiting thread looks whether it should go on.
+/// How often a waiting thread checks whether it should keep waiting.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) type OnDemandResult = Result<BackupOutcome, OnDemandError>;
 
-/// Why a target does not protect all writes after an on-demand backup.
+/// The reason why a target cannot restore all writes after an on-demand backup.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum OnDemandError {
     #[error("the node leads no longer, so the backup may not be stored. Try again")]
@@ -34,10 +38,11 @@ pub(super) enum OnDemandError {
 }
 
 impl super::Board {
-    /// Takes a backup at each target and sends the log, while `waits` says yes.
+    /// Takes a backup at each target, and brings its archive (the stored Raft log) up to date.
     pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Vec<TargetOutcome> {
         let request = |target: &TargetStatus| {
-            // The archive must first learn of a load, which needs a backup.
+            // The archive must first see any load (replacement of the database), because a load
+            // requires a new backup.
             send_log(target, waits).ok();
             request_backup(target)
         };
@@ -74,7 +79,8 @@ impl TargetStatus {
     }
 }
 
-/// The report of a target of the cluster that this node cannot run.
+/// Returns the outcome for a target of the cluster that this node cannot run, or `None` if the node
+/// runs it.
 pub(super) fn not_run(target: &TargetSummary) -> Option<TargetOutcome> {
     Some(TargetOutcome {
         label: target.label.clone(),
@@ -109,7 +115,7 @@ pub(super) fn wait(
     }
 }
 
-/// Sends the log, and fails unless the target now protects all writes.
+/// Sends the log, and fails unless the target can now restore all writes.
 fn check(
     outcome: BackupOutcome,
     target: &TargetStatus,
@@ -119,13 +125,15 @@ fn check(
         return Err(OnDemandError::Empty);
     }
     send_log(target, waits)?;
-    // The keys of a released target may allow only its backups, so a failure is just a warning.
+    // A target set up for an earlier release may have credentials that permit only its backups, so
+    // failing to store the settings is just a warning.
     target.await_settings(waits);
     target
         .storage_failure(Probe::Heartbeat)
         .map_or(Ok(outcome), |why| Err(OnDemandError::Failed(why)))
 }
 
+/// Asks the target's archive to send its pending log entries, and waits for the attempt to finish.
 pub(super) fn send_log(
     target: &TargetStatus,
     waits: &dyn Fn() -> bool,

@@ -1,7 +1,9 @@
-//! Repairs corrupt pages from the backups, if no peer has supplied them.
+//! Repairs corrupt database pages from the backups, if no peer has supplied them.
 //!
-//! Most pages have not changed since the last backup, and the archive rebuilds the others. The node
-//! accepts a page only if it has the right checksum. So every write stays, unlike in a restore.
+//! The `healing` thread downloads the newest backup of each target, since most pages have not
+//! changed since then. For the other pages it rebuilds the current state from the archive (the Raft
+//! log stored between backups). The node accepts a page only if it has the expected checksum, so no
+//! write is lost, unlike in a restore.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -18,16 +20,16 @@ use crate::restore::{
 use crate::storage::durable;
 use crate::util::stop::Stop;
 
-/// The scratch folder in the data directory.
+/// The directory for temporary files, within the data directory.
 const FOLDER: &str = "healing";
 
-/// How often the node is asked for damage.
+/// How often the thread checks the node for damage.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// How long the peers have to repair a node, which costs no download.
+/// How long to wait for the peers to repair the node first, which needs no download.
 const PEERS_WAIT: Duration = Duration::from_mins(1);
 
-/// Time until the same pages are looked for again. The target may have been away.
+/// The pause before the same pages are tried again, in case the target was unavailable.
 const RETRY_AFTER: Duration = Duration::from_mins(15);
 
 /// A rebuild holds the backup and the database made from it. The node's own writes need space too.
@@ -36,10 +38,10 @@ const FREE_SPACE_FACTOR: u64 = 3;
 /// The page size in a database's header (SQLite: fileformat2.html, section 1.3.2).
 const PAGE_SIZE_AT: u64 = 16;
 
-/// Gives a page's bytes to the node, and returns whether they were the right ones.
+/// Offers the node a page, by number and content. Returns whether the node accepted it.
 pub(crate) type OfferPage<'o> = &'o mut dyn FnMut(u32, &[u8]) -> bool;
 
-/// Ends the thread `healing` when it is dropped.
+/// Ends the `healing` thread when it is dropped.
 pub(super) struct BackupRepairThread(Stop);
 
 impl Drop for BackupRepairThread {
@@ -48,7 +50,7 @@ impl Drop for BackupRepairThread {
     }
 }
 
-/// Offers the `wanted` pages of a database file. Those that were accepted leave the list.
+/// Offers the `wanted` pages from a database file, and removes the accepted ones from the list.
 pub(crate) fn offer_file(
     path: &Path,
     wanted: &mut Vec<u32>,
@@ -66,9 +68,9 @@ pub(crate) fn offer_file(
     Ok(())
 }
 
-/// Offers the `wanted` pages of each target's newest backup, and then those of its archive after
-/// the node's last `entry`. It works in the folder `scratch`. Returns why a target could not be
-/// read.
+/// Offers the `wanted` pages from each target's newest backup, and then from each archive's state
+/// as of the node's last `entry`. Temporary files go into `temp_dir`. Returns the errors of the
+/// targets that could not be read.
 pub(crate) fn offer_targets(
     (locations, entry): (&[TargetLocation], u64),
     (scratch, stop): (&Path, &Stop),
@@ -79,7 +81,8 @@ pub(crate) fn offer_targets(
     let folder = scratch.join("state");
     let build = |location: &TargetLocation, from_log| -> Result<PathBuf, ArchiveError> {
         fs::create_dir_all(&folder).map_err(local)?;
-        // The checksums tell whether a page is right, whatever its timeline.
+        // Any timeline (history of the data) will do, because the checksums show whether a page is
+        // right.
         let (one, options) = (
             std::slice::from_ref(location),
             TimelineOptions { takes_any: true, ..TimelineOptions::default() },
@@ -108,7 +111,7 @@ pub(crate) fn offer_targets(
     failures
 }
 
-/// Starts the thread that repairs `node` from the present targets of `board`.
+/// Starts the thread that repairs `node` from the current targets of `board`.
 pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<BackupRepairThread> {
     let (stop, scratch) = (Stop::default(), node.folder().join(FOLDER));
     let thread = BackupRepairThread(stop.clone());
@@ -128,7 +131,8 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
             let is_news =
                 tried.as_ref().is_none_or(|(old, at)| *old != wanted || at.elapsed() > RETRY_AFTER);
             let waits = node.cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
-            // A running scrub may find more pages, which one download can serve too.
+            // Wait for a running scrub (check of all pages), which may find more pages for the same
+            // download.
             if is_news && !wanted.is_empty() && !waits && status.running.is_none() {
                 tried =
                     Some((repair_pages(&node, &board, (&scratch, &stop), wanted), Instant::now()));

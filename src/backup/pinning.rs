@@ -1,7 +1,9 @@
-//! Takes and removes pinned backups on the leader. `restore::pins` describes their files.
+//! Creates and removes pins, which are named backups that retention never removes. This runs on the
+//! leader. `restore::pins` describes their files.
 //!
-//! A pin is taken by each target's backup thread, but it leaves the catalogue, the timetable and
-//! the target's status alone. An existing pin is never replaced.
+//! Each target's `backup` thread takes the pinned backup, but leaves the catalogue (the list of
+//! scheduled backups), the timetable and the target's status unchanged. An existing pin is never
+//! replaced.
 
 use crossbeam_channel::bounded;
 
@@ -20,7 +22,7 @@ use crate::restore::{PinName, PinRecord, TargetLocation};
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
 
-/// Why a command has changed no target.
+/// The reason why a pin or unpin command changed no target.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PinRefusal {
     #[error(
@@ -34,7 +36,7 @@ pub(crate) enum PinRefusal {
 }
 
 impl super::Board {
-    /// Takes a pinned backup at each target, while `waits` says yes.
+    /// Takes a pinned backup at each target, and waits for as long as `keep_waiting` returns true.
     pub(crate) fn pin(
         &self,
         name: &PinName,
@@ -42,7 +44,8 @@ impl super::Board {
     ) -> Result<OnDemandAnswer, PinRefusal> {
         let targets = self.targets();
         for target in targets.iter() {
-            // A target that cannot answer now fails its own backup, and the others get theirs.
+            // Ignore errors here: an unreachable target fails its own backup, and the others still
+            // get theirs.
             let backend =
                 target.location().0.address.open(BackendPurpose::Archive, &Stop::default());
             if backend.is_ok_and(|backend| name.exists_at(&*backend) == Ok(true)) {
@@ -57,7 +60,7 @@ impl super::Board {
             report
         };
         let reports: Vec<_> = targets.iter().map(request).collect();
-        // The threads of the targets end when those are replaced.
+        // Stop waiting if a reload replaces the targets, because that ends their threads.
         let waits = || waits() && std::sync::Arc::ptr_eq(&targets, &self.targets());
         let outcomes = targets.iter().zip(reports).map(|(target, report)| {
             let taken = on_demand::wait(&report, target, &waits);

@@ -1,17 +1,19 @@
-//! The retention policy: decides from the catalogue alone which backups to remove.
+//! The retention policy (`keep`): decides which backups to remove, using only the catalogue (the
+//! target's list of backups). This module does no I/O.
 //!
-//! Only scheduled backups count, so `backups now` and restores push none of them out. The *recovery
-//! window* begins with the oldest backup that `within`, `count` or `daily` keeps. An archive keeps
-//! every moment since then, whichever backups are removed within the window.
+//! Only scheduled backups count towards the limits, so the *extra* backups caused by `backups now`
+//! or a restore never displace them. The *recovery window* begins with the oldest backup that
+//! `within`, `count` or `daily` keeps. The archive (the Raft log stored between backups) can
+//! restore every point in time since then, whichever backups are removed within the window.
 //!
 //! Backups are ordered by sequence number, because a clock may have been wrong by years. Times only
 //! group backups into days, weeks and months. A backup with a wrong time uses one such slot like
-//! any other, and the newest backups are kept regardless of their times. `within` goes by the
-//! ages that the leaders have counted.
+//! any other, and the newest backups are kept regardless of their times.
 //!
-//! With a span, ages are counted once a day, and a backup goes a day after it has left the span.
-//! For a span of less than 8 days, an eighth of it takes the place of the day. Backups from before
-//! the span was set stay for one whole span.
+//! `within` specifies a time span. It uses the ages that the leaders count up in the catalogue, not
+//! the backups' times. Ages are updated once a day, and a backup is removed a day after it has left
+//! the span. For a span of less than 8 days, an eighth of the span takes the place of the day.
+//! Backups from before the span was configured are kept for one whole span.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,13 +27,15 @@ use crate::fields::{self, ConfigError, Fields};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::{duration, os};
 
-/// Ages are counted this often in a span, within the bounds below. Each count writes the catalogue.
+/// Ages are updated this many times per span, within the bounds below. Each update writes the
+/// catalogue.
 const COUNTS_IN_SPAN: u32 = 8;
 const COUNT_EVERY_MIN: Duration = Duration::from_secs(1);
 const COUNT_EVERY_MAX: Duration = Duration::from_hours(24);
 
-/// This many of the newest extra backups stay within the recovery window, whatever `keep` says. It
-/// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
+/// This many of the newest extra backups are kept within the recovery window, regardless of `keep`.
+/// That is more than a person takes while dealing with a mistake. Without a limit, a cron job would
+/// fill the target.
 const EXTRA_BACKUPS_KEPT: u64 = 16;
 
 /// What the removal of a backup means for the archive's log.
@@ -39,7 +43,8 @@ const EXTRA_BACKUPS_KEPT: u64 = 16;
 pub(super) enum RemovalKind {
     /// The log before the next backup expires with it.
     Expired,
-    /// The log stays. So the backup may go only if the log leads to it from the backup before.
+    /// The log is kept. The backup may be removed only if the log can rebuild it from the previous
+    /// backup.
     Redundant,
 }
 
@@ -50,7 +55,7 @@ type PeriodStart = fn(DateTime) -> Date;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Value", try_from = "Value")]
 pub(super) struct RetentionPolicy {
-    /// The span whose backups are kept, together with the last one before it.
+    /// Keeps the backups within this time span, and the last one before it.
     pub(super) within: Option<Duration>,
     /// Number of newest backups to keep.
     pub(super) count: u64,
@@ -126,7 +131,7 @@ impl RetentionPolicy {
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
         let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), within: None, ..*self };
-        // Without a log, no other file has the moment of an extra backup.
+        // Without a log, no other file can restore the state of an extra backup.
         let alone = extra.iter().filter(|it| it.log.is_none() && self.is_in_span(it));
         kept.extend(alone.map(|backup| backup.sequence));
         kept.extend(for_extra.retained(&extra).range(log_start..));
@@ -151,14 +156,15 @@ impl RetentionPolicy {
         removable
     }
 
-    /// Whether the backup may be younger than the span. One period is added, because a jump of the
-    /// clock can count as one.
+    /// Whether the backup may be younger than the span. One update period is added, because a clock
+    /// jump can add that much to the age.
     fn is_in_span(&self, backup: &BackupRecord) -> bool {
         let age = backup.age.map_or(0, |age| age.ms);
         self.within.is_some_and(|span| age < os::milliseconds(span + count_period(span)))
     }
 
-    /// How many of the newest backups `count` and `within` keep. It may be more than there are.
+    /// How many of the newest backups `count` and `within` keep. This may exceed the number of
+    /// backups.
     fn newest_kept(&self, newest_first: &[&BackupRecord]) -> usize {
         let in_span = newest_first.iter().take_while(|backup| self.is_in_span(backup)).count();
         to_usize(self.count).max(in_span + usize::from(self.within.is_some()))
@@ -188,8 +194,9 @@ impl RetentionPolicy {
         by_count.min(by_day.unwrap_or(0))
     }
 
-    /// The sequence number of the backup after the newest one that goes before the recovery window.
-    /// The log and the extra backups before it expire. It is 0 if no such backup goes.
+    /// The sequence number before which the log and the extra backups expire. It belongs to the
+    /// successor of the newest backup that is removed before the recovery window, and is 0 if there
+    /// is no such backup.
     fn log_start(&self, newest_first: &[&BackupRecord], kept: &BTreeSet<u64>) -> u64 {
         let window_start = self.window_start(newest_first);
         for [newer, older] in newest_first.array_windows() {
@@ -201,7 +208,7 @@ impl RetentionPolicy {
     }
 }
 
-/// The time between two counts of the ages.
+/// The time between two updates of the backups' ages.
 pub(super) fn count_period(span: Duration) -> Duration {
     (span / COUNTS_IN_SPAN).clamp(COUNT_EVERY_MIN, COUNT_EVERY_MAX)
 }

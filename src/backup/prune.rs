@@ -1,7 +1,12 @@
-//! Removes old backups and named timelines, from a machine that may remove files.
+//! Implements `quorlite prune`, which removes old backups or a whole timeline (one cluster's
+//! history) from a backup target.
 //!
-//! It writes neither the catalogue nor the index of a running cluster. The leader updates them when
-//! it misses the files. The log goes before its backups, so an interrupted run can be repeated.
+//! It runs in the client, on a machine whose credentials permit deletion. The nodes themselves
+//! remove nothing from an append-only target.
+//!
+//! Pruning never writes a running cluster's catalogue (its list of backups) or archive index (its
+//! list of log files). The leader updates both when it finds the files missing. Log files are
+//! removed before their backups, so that an interrupted run can be repeated.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,12 +22,11 @@ use crate::restore::{ArchiveError, ArchiveStore, TargetLocation, TargetTimelines
 use crate::util::stop::Stop;
 use crate::{archive, os};
 
-/// How to prune.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct PruneOptions<'o> {
     /// Remove this timeline, and nothing else.
     pub(crate) timeline: Option<&'o str>,
-    /// Lists count only once the target has had them for this long.
+    /// Uses only versions of the catalogue and index that have been at the target for this long.
     pub(crate) delay: Option<Duration>,
     pub(crate) is_dry_run: bool,
 }
@@ -31,12 +35,12 @@ pub(crate) struct PruneOptions<'o> {
 #[derive(Default)]
 pub(crate) struct PruneReport {
     pub(crate) backups: BTreeSet<String>,
-    /// Files of the log, and old versions of the lists.
+    /// The number of archive log files and of old versions of the catalogue and index.
     pub(crate) other_files: usize,
 }
 
-/// Prunes a target with these other `fields`. Unless it is append-only, the backups of the running
-/// cluster are left to its leader.
+/// Prunes a target. `fields` holds the rest of its configuration. Unless the target is append-only,
+/// the running cluster's backups are left for its leader to remove.
 pub(crate) fn prune(
     location: &TargetLocation,
     mut fields: Fields,
@@ -47,7 +51,7 @@ pub(crate) fn prune(
     let is_append_only = fields.flag("append_only").map_err(unusable)? == Some(true);
     let has_log = fields.take("log").is_some();
     let keep = config::keep(&mut fields, has_log).map_err(unusable)?;
-    // Without versions, no list tells what it was before the delay.
+    // Only an append-only target keeps the old versions of the catalogue that a delay needs.
     let has_work = keep.is_some() && options.delay.is_none() || options.timeline.is_some();
     if !is_append_only && !has_work {
         return Ok(PruneReport::default());
@@ -105,8 +109,10 @@ fn read_catalogue(backend: &dyn StorageBackend) -> Result<Option<Catalogue>, Arc
     parsed.map_err(|why| refused(backend, &format!("its catalogue is not understood ({why})")))
 }
 
-/// The expired backups of replaced clusters. The present lists say who is replaced, because they
-/// have all signs of life. Only the records of `catalogue` count, which may be from before a delay.
+/// Returns the expired backups of clusters that a restore has replaced. The current files at the
+/// target determine which clusters are replaced, because they have the latest evidence that a
+/// cluster still runs. Only the records in `catalogue` count, which may be the version from before
+/// a delay.
 fn of_replaced(
     location: &TargetLocation,
     backend: &dyn StorageBackend,
@@ -130,14 +136,14 @@ fn of_replaced(
     Ok(replaced::expired(keep, &replaced::only_stored(backend, succession)?))
 }
 
-/// The names of backups, by their kind of [`RemovalKind`].
+/// The names of removable backups, grouped by [`RemovalKind`].
 #[derive(Default)]
 struct RemovableBackups {
     expired: BTreeSet<String>,
     redundant: BTreeSet<String>,
 }
 
-/// Names the backups that `keep` does not retain. Each timeline counts separately.
+/// Returns the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
     backend: &dyn StorageBackend,
     all: &Catalogue,

@@ -1,6 +1,14 @@
-//! Keeps the catalogue at a target in step with the backups that are there.
+//! Keeps the catalogue (a target's list of backups) consistent with the files that are actually at
+//! the target.
 //!
-//! An upload may have been interrupted, and a listed backup may be gone or no longer serve.
+//! A backup is recorded as *begun* before its upload and as *taken* afterwards. After a crash, the
+//! next leader completes or cleans up the begun records. A listed backup may also have been removed
+//! or changed, or may no longer match the configuration, so this module checks it before the leader
+//! relies on it.
+//!
+//! Several clusters may share a catalogue. A cluster restored from this one *claims* to be its
+//! successor. If this cluster is in fact still running, it cancels the claim by recording a *sign
+//! of life* (`alive_at`) on its newest backup.
 
 use super::error::BackupError;
 use super::run::{BackupRunner, may_replace, stamp};
@@ -10,8 +18,8 @@ use crate::restore::catalogue::{BackupRecord, Catalogue, CatalogueError};
 use crate::stats::{self, Stat};
 use crate::{os, restore};
 
-/// An append-only target gets a new backup of an unchanged database after 23 hours. A rule of the
-/// target that removes old files would otherwise remove the last one.
+/// An append-only target gets a new backup of an unchanged database after 23 hours. Otherwise a
+/// rule at the target that removes old files could remove the last backup.
 const RENEW_MS: i64 = 23 * 3_600_000;
 
 impl BackupRunner {
@@ -34,8 +42,8 @@ impl BackupRunner {
         }
     }
 
-    /// Handles a missing catalogue. Uses the cached one if the target hides its catalogue or still
-    /// has the newest backup. Otherwise starts an empty one.
+    /// Handles a missing catalogue. Uses the cached one if the credentials may not read the
+    /// catalogue, or if the target still has the newest backup. Otherwise starts an empty one.
     fn without_catalogue(&mut self) -> Result<Catalogue, BackupError> {
         let Some(known) = self.cached_catalogue.clone() else { return Ok(Catalogue::default()) };
         if self.target.hides_catalogue {
@@ -72,7 +80,7 @@ impl BackupRunner {
         change: impl FnOnce(&mut Catalogue),
     ) -> Result<(), BackupError> {
         let read = self.read()?;
-        // An empty catalogue must not replace one that was only out of sight.
+        // An empty catalogue must not overwrite one that was only temporarily invisible.
         if read == Catalogue::default() && catalogue.newest().is_some() {
             return Err(BackupError::VanishedCatalogue { target: self.target.describe() });
         }
@@ -85,14 +93,15 @@ impl BackupRunner {
         Ok(())
     }
 
-    /// Reads the catalogue and resolves this cluster's unfinished uploads. Those of other clusters
-    /// may still be running.
+    /// Confirms leadership, reads the catalogue and resolves this cluster's unfinished uploads.
+    /// Uploads by other clusters are left alone, because they may still be running.
     pub(super) fn load(&mut self) -> Result<Catalogue, BackupError> {
         self.term = self.host.confirm_lead()?;
         self.host.catch_up();
         self.target.backend.check()?;
         let mut catalogue = self.read()?;
-        // Save that the timeline has diverged. After more writes, the indexes would not show it.
+        // Record now that this cluster's history has diverged from those backups. After more
+        // writes, the log indexes would no longer show it.
         if self.cached_catalogue.is_none()
             && catalogue.others.iter().any(|backup| backup.is_left)
             && self.check_keys(&catalogue).is_ok()
@@ -115,7 +124,7 @@ impl BackupRunner {
             if self.plan.timestamp && !is_claimed {
                 cleared = cleared.and(self.target.backend.remove(&entry.name));
             }
-            // A cleanup can fail for ever, and must not end all later backups.
+            // A cleanup may fail permanently, and must not prevent all later backups.
             match cleared {
                 Ok(()) => {
                     log::info!(
@@ -148,7 +157,8 @@ impl BackupRunner {
         Some(catalogue)
     }
 
-    /// The catalogue may be the only place of a sign of life.
+    /// Stores the cached catalogue again after it has disappeared, because it may be the only
+    /// record of a sign of life.
     fn store_lost_catalogue(&mut self) -> Option<Catalogue> {
         let mut known = self.cached_catalogue.clone().filter(|it| !it.others.is_empty())?;
         known.newest()?;
@@ -156,7 +166,8 @@ impl BackupRunner {
         Some(known)
     }
 
-    /// Records that this cluster still runs, if another claims its place, as after a drill.
+    /// Records that this cluster still runs, if another cluster claims to be its successor, as
+    /// after a restore drill.
     fn record_sign_of_life(&mut self, catalogue: &mut Catalogue) {
         let now = os::unix_milliseconds().unsigned_abs();
         let Some(newest) = catalogue.newest() else { return };
@@ -179,8 +190,8 @@ impl BackupRunner {
         }
     }
 
-    /// Records the digest of an upload before it replaces a file in a folder. After a crash, nothing
-    /// else tells the new file from an old one that was touched or damaged.
+    /// Records the digest of an upload before it replaces a file in a directory. After a crash,
+    /// nothing else distinguishes the new file from an old one that was touched or damaged.
     pub(super) fn record_digest(
         &self,
         begun: &BackupRecord,
@@ -202,8 +213,8 @@ impl BackupRunner {
         })
     }
 
-    /// Completes a begun entry if a file has its name and matches no other entry. A file that
-    /// replaces another in a folder must also have the recorded digest.
+    /// Returns the completed record for `begun` if a file has its name and matches no other record.
+    /// A file that replaces another in a directory must also have the recorded digest.
     fn find_completed_upload(
         &mut self,
         catalogue: &Catalogue,
@@ -242,7 +253,7 @@ impl BackupRunner {
         }
     }
 
-    /// Fails if this node would store in clear where backups were encrypted.
+    /// Fails if this node would store an unencrypted backup where the last one was encrypted.
     pub(super) fn check_keys(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
         let newest = catalogue.newest().or(catalogue.others.last());
         Ok(self
@@ -260,7 +271,8 @@ impl BackupRunner {
         if backup.encrypted_to != self.plan.keys.short_names() {
             return Ok(false);
         }
-        // Another cluster has set it aside, and the configured name holds that cluster's data.
+        // Another cluster has renamed this backup, and the configured name now holds that cluster's
+        // data.
         if !self.plan.timestamp && backup.name != self.target.name() {
             return Ok(false);
         }
@@ -281,7 +293,8 @@ impl BackupRunner {
             .is_some_and(|backup| backup.encrypted_to != self.plan.keys.short_names())
     }
 
-    /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
+    /// Whether the target still holds exactly the file that was uploaded. Also true if the target
+    /// cannot determine that.
     pub(super) fn is_stored(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
         if self.status.archive(|log| log.has_lost(&backup.name)) || self.is_damaged(backup) {
             return Ok(false);
@@ -289,8 +302,8 @@ impl BackupRunner {
         self.compare(backup).inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
     }
 
-    /// Records which backups were found changed, so that the next leader knows it too. A missing
-    /// file is not recorded, because its disk may come back.
+    /// Flags the backups that were found changed in the catalogue, so that the next leader knows
+    /// about them too. A missing file is not flagged, because its disk may be mounted again.
     pub(super) fn record_broken(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
         let mut broken = Vec::new();
         for backup in catalogue.taken().filter(|backup| !backup.is_broken) {
@@ -311,10 +324,11 @@ impl BackupRunner {
         })
     }
 
+    /// Whether the stored file matches the record by size and version, or else by digest.
     pub(super) fn compare(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
         let file = match self.target.backend.stat(&backup.name) {
             Err(BackendError::Missing(_)) => return Ok(false),
-            // Keys that may only write were never shown this backup.
+            // Write-only credentials have never been able to see this backup.
             Err(BackendError::Denied(_))
                 if backup.version.is_none() || self.target.has_never_read() =>
             {

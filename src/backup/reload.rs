@@ -1,7 +1,10 @@
-//! Keeps the running backups in step with the file of `-auto-backup` and the cluster's targets.
+//! Applies changes of the `-auto-backup` file and of the cluster's backup targets while the node
+//! runs.
 //!
-//! New settings replace the threads of all targets, as a restart would, while the node goes on. The
-//! new threads continue from what the targets hold. A file with an error counts as it was before.
+//! The `backup-file` thread polls the file, and also notices changes of the cluster state (the
+//! replicated map that holds the cluster's targets). New settings replace the threads of all
+//! targets, as a restart would, but the node keeps serving. The new threads continue from what is
+//! stored at the targets. If the changed file has an error, its previous contents stay in effect.
 
 use std::cell::Cell;
 use std::io;
@@ -28,13 +31,15 @@ use crate::memory::{self, Reservation};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 
-/// How often the file is read. A change counts at the second read, when its editor has finished.
+/// How often the file is read. A change takes effect once two reads agree, so that an editor has
+/// time to finish writing.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a stop waits for a read. The file may lie on a share that hangs.
+/// How long a shutdown waits for a read. The file may be on a network share that hangs.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Backups that follow their settings. Every node has them, also one without a target.
+/// The node's automatic backups, which are reloaded when their settings change. Every node has
+/// this, even a node without a target.
 pub(crate) struct ReloadingBackups {
     worker: Arc<Worker>,
     reloader: Arc<Reloader>,
@@ -45,22 +50,22 @@ struct Reloader {
     peers: Arc<dyn Peers>,
     users: Arc<Users>,
     board: Board,
-    /// The files at the start.
+    /// The fingerprint of the configuration at startup, or `None` without `-auto-backup`.
     first: Option<ConfigFingerprint>,
-    /// What the memory budget has set aside at the start.
+    /// The memory that the budget set aside for backups at startup.
     budgeted: BackupNeeds,
     state: Mutex<ReloaderState>,
 }
 
-/// The settings that are in effect, and what runs by them.
+/// The settings in effect, and the threads that run them.
 struct ReloaderState {
     file: BackupFile,
     guard: FileGuard,
     cluster: Vec<ClusterTarget>,
-    /// Those of `cluster` that have threads of their own.
+    /// The targets in `cluster` that have their own threads on this node.
     added: Vec<ClusterTarget>,
     threads: BackupThreads,
-    /// It starts with the first target.
+    /// Started together with the first target.
     page_repair: Option<BackupRepairThread>,
     memory: Option<Reservation>,
 }
@@ -75,7 +80,8 @@ enum BackupThreads {
 }
 
 impl ReloadingBackups {
-    /// Shows the targets, and tells a node that has just started whether an archive needs its log.
+    /// Publishes the targets in the status, and tells the newly started node whether an archive
+    /// needs its Raft log. The targets' threads are not started yet.
     pub(crate) fn new(
         starting: &StartingBackups,
         node: Handle,
@@ -109,7 +115,7 @@ impl ReloadingBackups {
         Ok(Self { worker: Arc::new(worker), reloader })
     }
 
-    /// Starts the threads of the targets. It is called once.
+    /// Starts the threads of the targets. Must be called only once.
     pub(crate) fn start(&self) -> io::Result<()> {
         let mut state = os::lock(&self.reloader.state);
         let before = std::mem::replace(&mut state.threads, BackupThreads::Broken);
@@ -117,12 +123,13 @@ impl ReloadingBackups {
         self.reloader.run(&mut state, configured)
     }
 
-    /// Reads the file at once, without waiting for that.
+    /// Triggers an immediate read of the file, without waiting for the result.
     pub(crate) fn read_again(&self) {
         self.worker.wake();
     }
 
-    /// Without a file, the thread sleeps until this task sees a change of the cluster state.
+    /// Returns a task that the caller runs periodically to wake the thread when the cluster state
+    /// changes. Returns `None` if there is a file, because the thread then polls by itself.
     pub(crate) fn poll_task(&self) -> Option<Box<dyn Fn() + Send>> {
         if self.reloader.first.is_some() {
             return None;
@@ -137,7 +144,7 @@ impl ReloadingBackups {
         }))
     }
 
-    /// Stops following the settings, and returns the threads.
+    /// Stops reloading, and returns the targets' threads if they are running.
     pub(crate) fn end(self) -> Option<Thread> {
         match std::mem::replace(
             &mut os::lock(&self.reloader.state).threads,
@@ -196,7 +203,8 @@ impl Reloader {
         Ok(file)
     }
 
-    /// The box of `init` leaves out the copies of targets that its `file` no longer has.
+    /// Returns the cluster's targets. On the founding host (where `init` ran), this omits targets
+    /// that were copied from its `file` and have since been removed from it.
     fn cluster_targets(&self, file: &BackupFile) -> Vec<ClusterTarget> {
         let state = self.node.cluster_state().get();
         let mut all = ClusterTarget::all_in(&state);
@@ -212,7 +220,8 @@ impl Reloader {
         CombinedTargets::new(&file.plans, cluster, self.node.folder(), self.budgeted.room())
     }
 
-    /// Puts the cluster's present targets into effect, and the file if there is a new one.
+    /// Puts the cluster's current targets into effect, together with the `new` file if there is
+    /// one.
     fn apply(
         &self,
         state: &mut ReloaderState,
@@ -253,7 +262,8 @@ impl Reloader {
             std::mem::replace(&mut state.threads, BackupThreads::Broken)
             && new.board.recipients() != self.board.recipients()
         {
-            // The log that waits must not go out in clear, or to a key that was taken away.
+            // Pending log entries must not be sent unencrypted, or encrypted to a key that has been
+            // removed.
             threads.cancel();
         }
         self.node.change_archives(new.archives());
@@ -296,13 +306,13 @@ impl Reload for Reloader {
             answer.and_then(|it| serde_json::from_value(it).map_err(|why| why.to_string()));
         let answer: BackupsReport = answer.map_err(ReloadError::NoAnswer)?;
         let differs = if has_only_file {
-            // An older release does not name its keys.
+            // An older release does not report its keys.
             answer.recipients.is_some_and(|its| its != self.board.recipients())
         } else {
             let all = answer.targets.unwrap_or_default();
             let is_shared = |it: &TargetSummary| it.source == TargetSource::Cluster;
             let has_other_keys = |it: &TargetSummary| match all.iter().find(|its| its.id == it.id) {
-                // This node may only be behind.
+                // For a target of the cluster, this node may simply be lagging behind.
                 its if is_shared(it) && its.is_none_or(is_shared) => false,
                 Some(its) => its.recipients != it.recipients,
                 None => all.iter().all(|its| its.recipients != it.recipients),

@@ -1,9 +1,12 @@
-//! Applies `keep` to the backups and logs of the clusters that this one has replaced.
+//! Applies the retention policy (`keep`) to the backups and archived logs of the clusters that this
+//! one has replaced. Both the leader and `quorlite prune` use it.
 //!
-//! They count as the oldest backups of their successor. A diverged timeline is never among them.
+//! A cluster is *replaced* if a restore has transferred all its writes to another cluster, and it
+//! has not run since. The restore may be from the target, or from a backup file with its sidecar
+//! (the JSON file that describes it).
 //!
-//! A cluster is *replaced* if a restore has given all its writes to another, and it has not run
-//! since. That restore is from the target, or of a file with its sidecar.
+//! The backups of replaced clusters count as the oldest backups of their successor. A diverged
+//! timeline, which has writes that the successor does not have, is never among them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,12 +19,14 @@ use crate::restore::index::is_name;
 use crate::restore::{ArchiveError, ArchiveStore, StoredSettings, Succession};
 use crate::util::sort;
 
-/// An idle cluster shows once an hour that it is alive, and a box may be off for the night.
+/// The longest time that a running cluster may need to show that it is alive. An idle cluster does
+/// so once an hour, and a host may be off for the night.
 const SIGN_OF_LIFE_MAX: Duration = Duration::from_hours(24);
 
 /// The backups of replaced clusters that `keep` no longer retains.
 pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<BackupRecord> {
-    // A box that is replaced at each boot may never reach its schedule.
+    // Count extra (unscheduled) backups too, because a host that is replaced at each boot may never
+    // reach its schedule.
     let counted = |backup: &BackupRecord| BackupRecord { is_extra: false, ..backup.clone() };
     let mut records: Vec<_> = succession.replaced.iter().flatten().map(counted).collect();
     records.extend_from_slice(&succession.own);
@@ -31,12 +36,15 @@ pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<Bac
     let is_expired = |old: &&BackupRecord| {
         removable.iter().any(|(it, kind)| it.name == old.name && *kind == RemovalKind::Expired)
     };
-    // A drill can outlast a count or a short span before its source has shown that it is alive.
+    // With only a count or a short span, keep the most recently replaced cluster. Otherwise a
+    // restore drill could remove the backups of its source before the source has shown that it is
+    // alive.
     let spared = usize::from(keep.within.is_none_or(|span| span < SIGN_OF_LIFE_MAX));
     succession.replaced.iter().skip(spared).flatten().filter(is_expired).cloned().collect()
 }
 
-/// Leaves out the backups that are missing or changed. They neither count nor are they removed.
+/// Leaves out the backups that are missing or changed, so that they are neither counted nor
+/// removed.
 pub(super) fn only_stored(
     backend: &dyn StorageBackend,
     mut succession: Succession,
@@ -67,13 +75,15 @@ pub(super) fn is_stored(
     Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
 }
 
-/// Others may have written the catalogue, so it must not name just any file.
+/// Whether the record has the name of a timestamped backup of this target. Others may have written
+/// the catalogue, so it must not be able to make us remove arbitrary files.
 pub(super) fn has_own_name(backend: &dyn StorageBackend, backup: &BackupRecord) -> bool {
     !backup.name.contains('/') && backup.name.ends_with(&format!("_{}", backend.name()))
 }
 
-/// Removes the log and the settings that only these backups need, and returns their names. The
-/// backups must go afterwards, so that an interrupted run can be repeated.
+/// Removes the log files and settings that only `backups` need, and returns the names of those
+/// backups. The caller must remove the backups afterwards, so that an interrupted run can be
+/// repeated.
 pub(super) fn remove_logs(
     store: &ArchiveStore,
     lists: Option<&ArchiveStore>,

@@ -1,7 +1,8 @@
-//! Requests to a target's backup thread: to take a backup, or to look up the newest one.
+//! Requests from other threads to a target's `backup` thread: to take a backup, or to check that
+//! the newest one is still at the target (a *lookup*).
 //!
-//! The lookup is for `/readyz`. The backup thread does it, so a target that hangs cannot hold a
-//! probe. Nothing is asked of a target unless somebody probes.
+//! Lookups serve health probes such as `/readyz`. The `backup` thread performs them, so that a
+//! hanging target cannot block a probe. Without probes, no lookups are made.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,24 +18,25 @@ use crate::os::{self, lock};
 use crate::restore::PinName;
 use crate::util::streams;
 
-/// Shortest pause between two lookups. Each is a request or a command.
+/// The shortest pause between two lookups, each of which costs a request or runs a command.
 const POLL_EVERY: Duration = Duration::from_secs(2);
 
-/// Except in a folder, the pause grows to this while all is well: 1,440 requests a day.
+/// While lookups succeed, the pause grows to this limit, which is 1,440 requests a day. It does not
+/// grow for a directory target.
 const POLL_EVERY_MAX: Duration = Duration::from_mins(1);
 
-/// A bucket may describe its files and refuse to give them, as when its KMS key is disabled. So a
-/// lookup also reads the catalogue this often.
+/// A bucket may return metadata but refuse downloads, for example when its KMS key is disabled. A
+/// lookup therefore also downloads the catalogue (the list of backups) this often.
 const READ_EVERY: Duration = Duration::from_mins(30);
 
-/// How long a probe waits for the lookup. Probes often time out after a second. A later result is
-/// there for the next probe.
+/// How long a probe waits for the lookup, given that probes often time out after a second. A result
+/// that arrives later serves the next probe.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Why the newest backup does not count.
+/// The reason why the newest backup cannot be relied on.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum LookupFailure {
-    /// The target answers, and has no such backup or another file of this name.
+    /// The target responds, but the backup is missing or a different file has its name.
     #[error("the newest backup, {0}, was removed or changed")]
     Lost(String),
     /// The target fails with this message.
@@ -42,12 +44,13 @@ pub(super) enum LookupFailure {
     Unreachable(String),
 }
 
-/// When the target was asked. A failure resets all but `last`.
+/// The state that limits the rate of lookups. A failure resets all fields but `last`.
 #[derive(Debug, Default)]
 struct LookupTimes {
     last: Option<Instant>,
-    /// The good lookups in a row. Each adds a quarter of a second to the pause.
+    /// The number of consecutive successful lookups. Each adds a quarter of a second to the pause.
     good: u32,
+    /// When a lookup last downloaded the catalogue.
     read: Option<Instant>,
 }
 
@@ -57,7 +60,7 @@ impl LookupTimes {
     }
 }
 
-/// Asks for a pinned backup.
+/// A request for a pinned backup (a named backup that retention never removes).
 #[derive(Debug)]
 pub(super) struct PinRequest {
     pub(super) name: PinName,
@@ -76,7 +79,8 @@ pub(super) struct BackupRequests {
     pub(super) backup_requests: Receiver<Sender<OnDemandResult>>,
     pub(super) request_pin: Sender<PinRequest>,
     pub(super) pin_requests: Receiver<PinRequest>,
-    /// The latest transfer of a backup, with its bytes while it runs.
+    /// The step name and byte count of the latest transfer. The count exists only while the
+    /// transfer runs.
     transfer: Mutex<(&'static str, Weak<AtomicU64>)>,
 }
 
@@ -99,7 +103,7 @@ impl Default for BackupRequests {
 }
 
 impl BackupRequests {
-    /// Shows the progress of reading `source` to those who wait for a backup.
+    /// Wraps `source` so that clients who wait for a backup can see how many bytes have been read.
     pub(super) fn counting<'r, R: Read + 'r>(
         &self,
         step: &'static str,
@@ -119,7 +123,7 @@ impl BackupRequests {
         Some((*step, bytes.upgrade()?.load(Ordering::Relaxed)))
     }
 
-    /// Asks for a lookup, unless one was asked for just now.
+    /// Requests a lookup. Returns `None` if one was requested too recently.
     pub(super) fn request_lookup(&self) -> Option<PendingLookup> {
         let mut times = lock(&self.times);
         if times.last.is_some_and(|at| os::since(at) < times.pause()) {
@@ -129,14 +133,14 @@ impl BackupRequests {
         self.request_lookup_now()
     }
 
-    /// `None` while another request waits.
+    /// Requests a lookup regardless of the rate limit. Returns `None` if another request is queued.
     pub(super) fn request_lookup_now(&self) -> Option<PendingLookup> {
         let (running, done) = bounded(0);
         self.request_lookup.try_send(running).ok().map(|()| done)
     }
 }
 
-/// A lookup that was asked for. The channel closes when it is done.
+/// A requested lookup. The channel closes when the lookup is done.
 pub(super) type PendingLookup = Receiver<()>;
 
 /// Waits briefly for these lookups.
@@ -162,7 +166,8 @@ impl BackupRunner {
             if self.status.lost().is_none() {
                 log::warn!("{failure}");
             }
-            // All files may be gone, or the target may only look empty.
+            // All files may be gone, or the target may only appear empty, so have the archive check
+            // its index.
             self.status.archive(|log| log.needs_index_check = true);
         }
         let mut times = lock(&self.status.requests.times);

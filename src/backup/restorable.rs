@@ -1,5 +1,12 @@
-//! Keeps asking what a plain restore from the target would give. Anything but this cluster's state
-//! is a finding, until the user restores the other timeline or claims its place.
+//! Periodically checks that a default restore from the target would return this cluster's data.
+//!
+//! The target may also hold a diverged timeline: a history written by another cluster, or by this
+//! one before its data was set back. If a restore would choose that timeline, or would ask the user
+//! to choose, the leader reports a finding (a problem listed by `quorlite doctor`). The finding
+//! stays until the user restores the other timeline or runs `quorlite backups claim`.
+//!
+//! A *claim* is a note in a backup's record that its cluster supersedes another timeline. A *sign
+//! of life* is a later note by the superseded cluster that it still runs, which cancels the claim.
 
 use std::time::{Duration, Instant};
 
@@ -16,24 +23,27 @@ use crate::restore::{self, ArchiveError, LiveState, Rivals};
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
 
-/// How often a leader reads the catalogue between its backups. Each time is one request.
+/// How often a leader reads the catalogue (the target's list of backups) between its backups. Each
+/// read is one request.
 const READ_EVERY: Duration = Duration::from_hours(1);
 
-/// How long a node that has just started accepts a takeover which it finds at the target. It may
-/// be the old side, and not have reached the survivor yet.
+/// How long a newly started node defers to a takeover (a manual failover to another node) that it
+/// finds at the target. This node may be on the replaced side, and may not have reached the
+/// surviving node yet.
 const REJOIN_WAIT: Duration = Duration::from_mins(10);
 
-/// Probes may keep the thread busy with this check for one part in so many.
+/// Checks triggered by health probes may use at most one part in this many of the thread's time.
 const PROBE_SHARE: u32 = 10;
 
 impl TargetStatus {
-    /// Reads the target. Any thread may do that.
+    /// Reads the target, and returns the diverged timelines that would keep a default restore from
+    /// returning this cluster's data. Any thread may call this.
     pub(super) fn find_rivals(
         &self,
         host: &dyn BackupHost,
         stop: &Stop,
     ) -> Result<Option<Rivals>, ArchiveError> {
-        // Such commands may be unable to fetch, and no other cluster is in their catalogue.
+        // Such a command may be unable to fetch files, and its catalogue holds no other cluster.
         if self.plan.address.kind == "exec" && self.plan.log.is_none() && !self.plan.is_append_only
         {
             return Ok(None);
@@ -57,6 +67,7 @@ impl TargetStatus {
     }
 }
 
+/// Returns the text of the finding and its fix.
 fn describe(rivals: &Rivals, is_encrypted: bool) -> (String, String) {
     let Rivals { name, end, .. } = rivals;
     let (cause, first) = if rivals.is_set_back {
@@ -83,19 +94,20 @@ fn describe(rivals: &Rivals, is_encrypted: bool) -> (String, String) {
     )
 }
 
-/// When a leader asks again.
+/// Decides when the leader repeats the check.
 #[derive(Default)]
 pub(super) struct RestoreWatch {
     /// The end of the last check, and how long it took.
     last: Option<(Instant, Duration)>,
-    /// The numbers and the signs of life of the others' backups, when all was well.
+    /// The sequence numbers and signs of life of the other timelines' backups, as of the last check
+    /// that found no problem.
     harmless: Option<Vec<(u64, Option<u64>)>>,
     /// Whether the runner has read the catalogue for this check already.
     has_catalogue: bool,
 }
 
 impl RestoreWatch {
-    /// Makes a whole check due, after the runner has read the catalogue.
+    /// Makes a full check due. Call this after the runner has read the catalogue.
     pub(super) fn renew(&mut self) {
         *self = Self { has_catalogue: true, ..Self::default() };
     }
@@ -106,7 +118,8 @@ impl RestoreWatch {
         }
     }
 
-    /// A probe pays for requests only to see the end of a finding.
+    /// Runs the check for a health probe. Except in a directory, where reads are free, it does so
+    /// only to notice that a reported problem has ended.
     pub(super) fn check_for_probe(&mut self, runner: &mut BackupRunner) {
         let is_wanted = runner.target.backend.kind() == BackendKind::Folder
             || runner.status.finding(FindingKind::NotRestorable).is_some();
@@ -123,7 +136,7 @@ impl RestoreWatch {
 
     fn check(&mut self, runner: &mut BackupRunner) {
         let (status, began) = (runner.status.clone(), os::now());
-        // Other findings say that there is no backup yet.
+        // Other findings already report that there is no backup yet.
         if status.newest().is_none()
             || status.archive(|log| log.timeline().is_none() || log.needs_backup())
         {
@@ -156,7 +169,8 @@ impl RestoreWatch {
         let mut logs = catalogue.taken().filter_map(|backup| backup.log.as_ref());
         let is_alone =
             catalogue.others.is_empty() && logs.all(|log| timeline.as_ref() == Some(&log.timeline));
-        // An earlier cluster gives a sign of life when it starts. A later one may be running.
+        // An earlier cluster records a sign of life when it starts, which changes the fingerprint.
+        // A later cluster may be running already.
         let first = catalogue.taken().next().map_or(0, |backup| backup.sequence);
         let is_unchanged = self.harmless == Some(marks(catalogue))
             && catalogue.others.iter().all(|it| it.sequence < first);
@@ -187,14 +201,14 @@ impl BackupRunner {
         }
     }
 
-    /// The claims of the next backup: those of the one before, and the new ones.
+    /// Returns the claims for the next backup: those of the previous backup plus any new ones.
     pub(super) fn claims(&self, catalogue: &Catalogue) -> Lineage {
         let (replaced, time) = (self.host.replaced(), self.host.taken_over_at());
         let before = catalogue
             .newest()
             .or_else(|| catalogue.taken_by_others().rfind(|it| it.is_before(&replaced)));
         let mut claims = before.map(|backup| backup.claims.clone()).unwrap_or_default();
-        // A sign of life from before a takeover does not count against it.
+        // A sign of life from before a takeover does not cancel that takeover.
         let known = replaced.into_iter().map(|cluster| Ancestor::Alive(cluster, time));
         let new = self.claimed.iter().flat_map(|rivals| rivals.claims.ancestors.iter().cloned());
         claims.add_ancestors(new.chain(known).collect());

@@ -1,9 +1,12 @@
-//! Removes the backups that `keep` no longer retains.
+//! Removes the backups that the retention policy (`keep`) no longer retains. `policy` selects them,
+//! and this module performs the removal on the leader's `backup` thread.
 //!
-//! Nothing is removed or forgotten unless the target shows the newest backup and answers every
-//! lookup. A target that is away can look empty, and its backups may be the only ones.
+//! No backup is removed, or dropped from the catalogue (the target's list of backups), unless the
+//! target has the newest backup and answers every lookup. The reason is that an unavailable target,
+//! such as an unmounted disk, can appear empty, and its backups may be the only ones.
 //!
-//! At an append-only target, others remove the backups, and the leader only forgets them.
+//! At an append-only target something else removes the backups, and the leader only drops their
+//! records.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +22,7 @@ use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::restore::{self, ArchiveError, ArchiveStore, Succession, TargetTimelines};
 
 impl BackupRunner {
-    /// Counts the ages of the backups, and removes what has left the span of `keep`.
+    /// Updates the ages of the backups, and removes those that have left the time span of `keep`.
     pub(super) fn expire_by_time(&mut self) -> Result<(), BackupError> {
         let (Some(keep), Some(span)) = (self.plan.keep, self.plan.span()) else { return Ok(()) };
         let mut catalogue = self.load()?;
@@ -41,12 +44,14 @@ impl BackupRunner {
         Ok(())
     }
 
+    /// Removes the expired backups of clusters that this one has replaced (see `replaced`).
     fn remove_replaced(
         &self,
         keep: RetentionPolicy,
         catalogue: &Catalogue,
     ) -> Result<(), ArchiveError> {
-        // Reading the timelines costs requests, so first assume that all others are long replaced.
+        // Reading the timelines costs requests, so first check whether anything would expire even
+        // if all other clusters had been replaced long ago.
         let replaced = vec![Vec::new(), catalogue.taken_by_others().cloned().collect()];
         let at_most = Succession { own: catalogue.taken().cloned().collect(), replaced };
         let old = replaced::expired(keep, &at_most);
@@ -76,7 +81,7 @@ impl BackupRunner {
     /// Removes expired backups. Failed removals are retried next time.
     pub(super) fn apply_retention(&mut self, catalogue: &mut Catalogue) {
         self.has_failed_removal = false;
-        // Only the open archive knows which backups it needs.
+        // The archive (the stored Raft log) must be open to determine which backups it still needs.
         if self.status.archive(|log| log.is_closed()) {
             return;
         }
@@ -102,7 +107,7 @@ impl BackupRunner {
         }
     }
 
-    /// Adds the names that the catalogue must forget to `removed`.
+    /// Removes the expired backups, and adds the names to drop from the catalogue to `removed`.
     fn remove_old(
         &mut self,
         keep: RetentionPolicy,
@@ -114,18 +119,19 @@ impl BackupRunner {
         if !self.shows(newest)? {
             return Ok(());
         }
-        // The target may have returned just before it showed the newest backup.
+        // Check again, because the target may have come back just before the newest backup was
+        // found.
         let missing = self.absent(suspects)?;
         // Backups that were removed by hand must not count as kept.
         let mut present = catalogue.clone();
         missing.iter().for_each(|name| present.forget(name));
-        // A backup that is alone may have gone to a bare mount point.
+        // A single backup may have been written to the mount point of a missing disk.
         if present.taken().count() < 2 {
             return Ok(());
         }
         let is_complete = missing.is_empty();
         *removed = missing;
-        // Nor must backups that were changed.
+        // Backups that were changed must not count as kept either.
         for backup in present.records.iter_mut().filter(|backup| backup.is_taken) {
             backup.is_broken = !self.is_stored(backup)?;
         }
@@ -137,7 +143,7 @@ impl BackupRunner {
             }
             let is_needed = self.status.archive(|log| match removal {
                 RemovalKind::Expired => log.refuses_removal(name),
-                // The index still counts on the missing backups.
+                // The archive's index still relies on the missing backups.
                 RemovalKind::Redundant => !is_complete || log.refuses_redundant(name),
             });
             if is_needed {
@@ -158,8 +164,8 @@ impl BackupRunner {
         Ok(())
     }
 
-    /// Whether the backup is the last base of a diverged timeline, whose archive may have writes
-    /// that this cluster lacks.
+    /// Whether the backup is the last base of a diverged timeline (another history of the data),
+    /// whose archive may hold writes that this cluster does not have.
     fn anchors_diverged_timeline(&self, backup: &BackupRecord, catalogue: &Catalogue) -> bool {
         let timeline = |backup: &BackupRecord| backup.log.as_ref().map(|log| log.timeline.clone());
         let Some(name) = timeline(backup) else { return false };
@@ -175,14 +181,14 @@ impl BackupRunner {
             )
     }
 
-    /// Adds the backups that `prune` or a rule of the target has removed to `removed`.
+    /// Adds to `removed` the backups that `quorlite prune` or a rule at the target has removed.
     fn find_pruned(
         &mut self,
         catalogue: &Catalogue,
         removed: &mut Vec<String>,
     ) -> Result<(), BackupError> {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
-        // One listing serves for all backups. There are many if nobody prunes.
+        // Use one listing for all backups, since there are many if the target is never pruned.
         let Some(files) = self.target.backend.list("")? else { return Ok(()) };
         let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
         if !stored.contains(&newest.name) {
@@ -195,7 +201,8 @@ impl BackupRunner {
                 is_oldest = false;
                 continue;
             }
-            // The log around a backup that was merely lost must stay, to stand in for it.
+            // If a backup was lost and not pruned, the log around it must stay so that its state
+            // can be rebuilt.
             let is_retired = is_oldest || expired.contains(&(backup, RemovalKind::Expired));
             if !(is_retired && self.status.archive(|log| log.refuses_removal(&backup.name))) {
                 removed.push(backup.name.clone());
@@ -214,14 +221,14 @@ impl BackupRunner {
         Ok(absent)
     }
 
-    /// Whether the target shows the newest backup. If not, the next run tries the removal again.
+    /// Whether the target has the newest backup. If not, the next run retries the removal.
     fn shows(&mut self, newest: &BackupRecord) -> Result<bool, BackupError> {
         let is_stored = self.is_stored(newest)?;
         self.has_failed_removal |= !is_stored;
         Ok(is_stored)
     }
 
-    /// Forgets the backups of others whose files are gone. It removes no file.
+    /// Drops the records of other clusters' backups whose files are gone. Removes no file.
     pub(super) fn forget_others(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
         if catalogue.taken_by_others().next().is_none() || !self.is_target_visible(catalogue)? {
             return Ok(());
@@ -237,7 +244,8 @@ impl BackupRunner {
         let missing = self.absent(suspects)?;
         let (mut gone, present): (Vec<_>, Vec<_>) =
             catalogue.taken_by_others().cloned().partition(|backup| missing.contains(&backup.name));
-        // Another cluster that still has a backup may be running, and then keeps its own list.
+        // Another cluster that still has a backup may be running, and then maintains its own
+        // records.
         let replaced = self.host.replaced();
         gone.retain(|backup| {
             backup.is_before(&replaced)
@@ -250,8 +258,9 @@ impl BackupRunner {
         self.update(catalogue, |now| now.others.retain(|backup| !gone.contains(backup)))
     }
 
-    /// Whether the target shows this cluster's newest backup. If the nodes keep the catalogue, it
-    /// must show two, because one may have gone to a bare mount point.
+    /// Whether the target has this cluster's newest backup. If the nodes keep the catalogue, the
+    /// newest two are required, because one may have been written to the mount point of a missing
+    /// disk.
     fn is_target_visible(&self, catalogue: &Catalogue) -> Result<bool, BackupError> {
         let needed = if self.target.is_shared() { 1 } else { 2 };
         let mut shown = 0;
@@ -261,7 +270,8 @@ impl BackupRunner {
         Ok(shown == needed)
     }
 
-    /// Forgets a lost backup that a new one has made up for, or the next proof would ask for it.
+    /// Drops the record of a lost backup that a new one has replaced. Otherwise the next
+    /// verification of the archive would try to read it.
     pub(super) fn forget_lost(&mut self, catalogue: &mut Catalogue, name: &str) {
         if self.target.find(name) == Ok(Found::Absent)
             && let Err(why) = self.update(catalogue, |now| now.forget(name))

@@ -1,12 +1,17 @@
-//! Runs one backup, from checking for changes to removing old backups.
+//! Runs one automatic backup, from checking for changes to removing old backups.
+//!
+//! The target's `backup` thread calls `BackupRunner::run` on the leader. Each backup is recorded in
+//! the catalogue (the target's list of backups) before and after its upload, so that a crash at any
+//! step can be cleaned up:
 //!
 //! | step | a crash before it completes leaves |
 //! |---|---|
-//! | stage the backup | a local file, which the next start or run removes |
+//! | stage the backup (copy and verify it) | a local file, which the next start or run removes |
 //! | record it as begun | the same |
 //! | upload it | a partial upload, which the next leader removes |
 //! | record it as taken | a complete backup, which the next run records |
 //! | remove old backups | old backups, which the next run removes |
+//!
 //! The catalogue is re-read before each change, because disks may be rotated, and another cluster
 //! or leader may have added a backup.
 
@@ -46,25 +51,28 @@ pub(super) struct BackupRunner {
     pub(super) verified_versions: BTreeMap<String, String>,
     /// The term in which leadership was confirmed at the start of this run.
     pub(super) term: u64,
-    /// The tag of this process's last upload.
+    /// The content tag of this process's last upload. Equal tags mean equal content.
     pub(super) sent_tag: Option<String>,
-    /// Whether an expired backup could not be removed, for example because a proof was reading it.
+    /// Whether an expired backup could not be removed, for example because a verification was
+    /// reading it.
     pub(super) has_failed_removal: bool,
     /// A backup that could not be sent yet.
     pub(super) staged: Option<StagedBackup>,
-    /// When `chain` last asked for the size of the database, and the answer.
+    /// When `chain` last measured the size of the database, and the result.
     pub(super) measured: Cell<Option<(Instant, Option<u64>)>>,
-    /// When this leader last asked for the rules of the bucket.
+    /// When this leader last read the lifecycle rules of the bucket.
     pub(super) rules_read_at: Option<Instant>,
-    /// Whether this run is due by the timetable. Otherwise its backup is extra.
+    /// Whether the timetable caused this run. Otherwise its backup is *extra*, and does not count
+    /// towards the retention limits.
     pub(super) is_scheduled: bool,
-    /// The timelines whose place this run's backup claims.
+    /// The diverged timelines that this run's backup supersedes, after `quorlite backups claim`.
     pub(super) claimed: Option<Rivals>,
-    /// The backups in which the daily check has found other bytes, if there is no archive.
+    /// The backups that the daily check found damaged, at a target without an archive.
     pub(super) damaged: Vec<BackupRecord>,
-    /// Keeps the time of that check.
+    /// Stores the time of that daily check in the data directory.
     pub(super) check_facts: TargetFacts,
-    /// The start, until a user has asked for a backup or a sync.
+    /// When this runner started. It is cleared once a user requests a backup or a sync, which
+    /// overrides `check_not_replaced`.
     pub(super) unasked_since: Option<Instant>,
 }
 
@@ -82,7 +90,7 @@ pub(super) enum BackupOutcome {
 enum ForeignBackups {
     Absent,
     Present,
-    /// The target cannot tell.
+    /// The target cannot determine whether it holds a backup.
     Unknown,
 }
 
@@ -126,7 +134,8 @@ impl BackupRunner {
         self.as_listed_work(Self::run_unlisted)
     }
 
-    /// Shows `backup` in the list of running work, where a user can kill it.
+    /// Runs `backup` while it is shown in the node's list of running work, where a user can kill
+    /// it.
     pub(super) fn as_listed_work(
         &mut self,
         backup: impl FnOnce(&mut Self) -> Result<BackupOutcome, BackupError>,
@@ -214,7 +223,8 @@ impl BackupRunner {
         Ok(BackupOutcome::Taken)
     }
 
-    /// Lets an extra backup of the unchanged data serve a scheduled run. Returns whether one does.
+    /// In a scheduled run, lets an unscheduled backup of the same data count as the scheduled one.
+    /// Returns whether it did.
     fn count_newest_as_scheduled(
         &mut self,
         catalogue: &mut Catalogue,
@@ -260,8 +270,8 @@ impl BackupRunner {
         })
     }
 
-    /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
-    /// wear.
+    /// Stages the content. To limit disk wear, reuses the file of a failed attempt if it is still
+    /// current.
     fn staged(
         &mut self,
         content: Content,
@@ -309,7 +319,7 @@ pub(super) fn check_leads(host: &dyn BackupHost, term: u64) -> Result<(), NotLea
     if host.confirm_lead()? == term { Ok(()) } else { Err(NotLeading::Interrupted) }
 }
 
-/// [`check_leads`] as the condition of a write.
+/// [`check_leads`] with the error type that a backend expects for the precondition of a write.
 pub(super) fn may_replace(host: &dyn BackupHost, term: u64) -> Result<(), BackendError> {
     check_leads(host, term).map_err(|why| BackendError::Changed(why.to_string()))
 }

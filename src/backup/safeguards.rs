@@ -1,7 +1,9 @@
-//! What protects the backups at a target, and whether new settings may weaken that. No I/O.
+//! Decides whether new settings for a backup target may weaken its safeguards: retention (`keep`),
+//! `append_only` and encryption. This module does no I/O.
 //!
-//! Settings replace the earlier ones as a whole, so an omission can drop a safeguard. A safeguard
-//! goes only if the new settings say so. Every way to change a target asks [`Safeguards::lapses`].
+//! New settings replace the earlier ones as a whole, so simply omitting a field could drop a
+//! safeguard. A safeguard may therefore be dropped only explicitly, for example with
+//! `"append_only": false`. Every way of changing a target checks this with [`Safeguards::lapses`].
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use super::shared::summary::TargetSummary;
 use crate::fields::{ConfigError, Fields};
 use crate::util::target_url::{KEEP_DEFAULT, bare_minutes};
 
-/// The safeguards of one target. For the two switches, `None` means that the settings are silent.
+/// The safeguards of one target. For the two switches, `None` means that the settings omit them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Safeguards {
@@ -22,12 +24,12 @@ pub(crate) struct Safeguards {
     pub(super) append_only: Option<bool>,
     #[serde(skip)]
     encrypts: Option<bool>,
-    /// Why `keep` may not be what the user wants.
+    /// The reason why `keep` may not be what the user intended.
     #[serde(skip)]
     doubt: Option<Lapse>,
 }
 
-/// A safeguard that new settings would drop without saying so.
+/// A safeguard that new settings would drop implicitly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Lapse {
     #[error(
@@ -45,6 +47,7 @@ pub(crate) enum Lapse {
          rule in the URL, such as ?monthly=12"
     )]
     DefaultRetention,
+    /// `keep` is a number with the unit `m`, which means minutes but may have been meant as months.
     #[error("keeps its backups for longer, and {}", explain_minutes(*.0))]
     Minutes(u32),
 }
@@ -64,7 +67,7 @@ impl Safeguards {
         })
     }
 
-    /// The retention and `append_only` that a node reports.
+    /// The retention and `append_only` from a node's summary of a target.
     pub(crate) fn of_summary(summary: &TargetSummary) -> Self {
         // Release 0.5.0 reports only a span.
         let within = summary.keep_ms.map(|span| Duration::from_millis(span.unsigned_abs()));
@@ -73,12 +76,12 @@ impl Safeguards {
         Self { keep, append_only: Some(summary.append_only), ..Self::default() }
     }
 
-    /// Whether the retention and `append_only` are both stated clearly.
+    /// Whether the retention and `append_only` are both stated unambiguously.
     pub(crate) fn is_explicit(&self) -> bool {
         self.doubt.is_none() && self.append_only.is_some()
     }
 
-    /// What these settings would drop of the `old` ones without saying so.
+    /// Returns the safeguards of `old` that these settings would drop implicitly.
     pub(crate) fn lapses(&self, old: &Self) -> Vec<Lapse> {
         let is_dropped = |old, new: Option<bool>| old == Some(true) && new.is_none();
         let mut all = Vec::new();
@@ -95,7 +98,7 @@ impl Safeguards {
         self.keep_with(old) != self.keep
     }
 
-    /// The retention that keeps what either keeps.
+    /// The retention that keeps everything that either policy keeps.
     pub(super) fn keep_with(&self, old: &Self) -> Option<RetentionPolicy> {
         let (new, old) = self.keep.zip(old.keep)?;
         Some(RetentionPolicy {
@@ -107,13 +110,13 @@ impl Safeguards {
         })
     }
 
-    /// Says that `keep` counts minutes, if the user may have meant months.
+    /// Returns a warning that `keep` is in minutes, if the user may have meant months.
     pub(crate) fn minutes_warning(&self) -> Option<String> {
         let Lapse::Minutes(number) = self.doubt? else { return None };
         Some(explain_minutes(number))
     }
 
-    /// What the user must know when these settings take effect at `place`.
+    /// Returns the warnings to show when these settings take effect at the target `place`.
     pub(super) fn warnings(&self, old: Option<&Self>, place: &str) -> Vec<String> {
         let shorter = old
             .is_some_and(|old| self.shortens(old))

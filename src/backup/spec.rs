@@ -1,7 +1,10 @@
-//! The one description of a target: from a URL, a file of backups or of restores, or the cluster.
+//! The common description of a backup target, whether it comes from a URL, an `-auto-backup` or
+//! `-auto-restore` file, or the cluster state.
 //!
-//! Parsing checks only what every use needs. A writer then asks for its plan, and `-auto-restore`
-//! for its goal. So a reader is not stopped by a field that names a variable of the writer's box.
+//! Parsing checks only what every use needs. A node that writes backups validates the remaining
+//! fields in `backup::config`, and `-auto-restore` does so in `backup::restore::config`. A reader
+//! is therefore not stopped by a field that refers to a variable which is set only on the writer's
+//! host.
 
 use std::path::Path;
 
@@ -23,16 +26,17 @@ const VERSION_MAX: u64 = 1;
 #[derive(Clone)]
 pub(crate) struct TargetSpec {
     pub(crate) location: TargetLocation,
-    /// Whether it says how backups are made. A file of restores may only say where they are.
+    /// Whether the fields specify how backups are made. An `-auto-restore` file may specify only
+    /// where they are.
     pub(super) is_of_backups: bool,
-    /// Whether `keep` is the default of a URL, which nobody has chosen.
+    /// Whether `keep` is the default of a URL, and was not chosen by the user.
     pub(crate) has_default_keep: bool,
-    /// All but `version`, `type`, `sub` and `label`.
+    /// All fields except `version`, `type`, `sub` and `label`.
     pub(crate) fields: Fields,
 }
 
 impl TargetSpec {
-    /// Reads a URL or a file, with the variables of this process.
+    /// Reads a URL or a file, expanding the environment variables of this process.
     pub(crate) fn read(given: &Path) -> Result<Vec<Self>, ArchiveError> {
         let text = source::read(given).map_err(ConfigError::rule);
         let all = text.and_then(|it| Self::parse_each(&it, &|name| std::env::var(name).ok(), Ok));
@@ -46,7 +50,8 @@ impl TargetSpec {
         })
     }
 
-    /// Parses a URL or the text of a file. An error of `validate` gets the target's position.
+    /// Parses a URL or the text of a file, and calls `validate` for each target. Errors include the
+    /// target's position in the list.
     pub(super) fn parse_each<T>(
         text: &str,
         lookup: EnvLookup<'_>,
@@ -58,7 +63,7 @@ impl TargetSpec {
         })
     }
 
-    /// Parses a record of the cluster. No variable is expanded.
+    /// Parses a target from the cluster state. No variable is expanded.
     pub(super) fn of_record(record: Value) -> Result<Self, ConfigError> {
         Self::parse(1, Fields::new("for the target", record)?)
     }
@@ -75,17 +80,17 @@ impl TargetSpec {
         Ok(Self { location, is_of_backups, has_default_keep: false, fields })
     }
 
-    /// Identifies its destination.
+    /// Identifies the destination.
     pub(crate) fn id(&self) -> String {
         TargetDestination::of(&self.location.address).id()
     }
 
-    /// How messages name its destination.
+    /// Describes the destination for messages.
     pub(crate) fn place(&self) -> String {
         TargetDestination::of(&self.location.address).describe()
     }
 
-    /// Whether it has a log, or names a moment of one.
+    /// Whether the target has an archived log, or the fields specify a point in time in one.
     pub(crate) fn has_log(&self) -> bool {
         ["log", "at", "before"].iter().any(|name| self.fields.peek(name).is_some())
     }

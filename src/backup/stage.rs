@@ -1,4 +1,5 @@
-//! Prepares a pinned snapshot for upload: copies, vacuums, verifies and compresses it.
+//! Prepares a snapshot of the database for an automatic backup's upload: copies, vacuums, verifies
+//! and compresses it.
 //!
 //! Verifying or vacuuming needs a temporary file in the data directory, which is unlinked before
 //! the upload. Otherwise the pages are streamed straight from the snapshot.
@@ -29,15 +30,17 @@ use crate::util::stop::Stop;
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
 
-/// Targets copy in turn, or each would count on the same free space.
+/// Makes the targets copy one at a time, because each would otherwise rely on the same free space.
 static COPYING: Mutex<()> = Mutex::new(());
 
 /// A backup that is ready to be sent.
 pub(super) struct StagedBackup {
     database: StagedData,
-    /// Its entry in the catalogue, as far as that is known before the upload.
+    /// The backup's record for the catalogue (the target's list of backups), as far as it is known
+    /// before the upload.
     pub(super) backup: BackupRecord,
-    /// Where the log continues the backup, if the log is archived.
+    /// The position from which the archived Raft log continues this backup, if the target has an
+    /// archive.
     pub(super) start: Option<Start>,
 }
 
@@ -71,16 +74,17 @@ impl StagedBackup {
     }
 }
 
-/// Names a temporary file, and removes any that a crash left under this name.
+/// Returns the path for a temporary file, and removes any file that a crash left there.
 fn temporary(folder: &Path, name: &str, plan: &BackupPlan) -> io::Result<TemporaryPath> {
-    // A label may be no valid name of a file.
+    // Hash the label, because it may not be a valid file name.
     let target = crc32c::crc32c(plan.label.as_bytes());
     let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
     durable::unlink(&path)?;
     Ok(TemporaryPath::with_warning(path, "cannot remove a temporary backup file"))
 }
 
-/// Prepares a snapshot for upload, with temporary files in `folder`. A failure leaves none behind.
+/// Prepares a snapshot for upload, with temporary files in `data_dir`. A failure leaves none
+/// behind.
 pub(super) fn stage(
     content: Content,
     plan: &BackupPlan,
@@ -111,7 +115,7 @@ pub(super) fn stage(
     drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
     backup.is_verified = verified.is_some();
-    // The catalogue is stored in clear, so it must not name the tables of an encrypted backup.
+    // The catalogue is unencrypted, so it must not reveal the tables of an encrypted backup.
     if backup.encrypted_to.is_empty() {
         backup.tables = verified.unwrap_or_default();
     }
@@ -120,7 +124,7 @@ pub(super) fn stage(
     Ok(StagedBackup { database: StagedData::File(file), backup, start })
 }
 
-/// Writes the copy to a file, and vacuums it if the plan says so.
+/// Copies the snapshot to a temporary file, and vacuums it if the plan requires that.
 fn write(
     snapshot: Snapshot,
     plan: &BackupPlan,
@@ -183,14 +187,14 @@ fn pack(
         BackupCompression::Gzip => (Box::new(compress::compress(source)?), None),
         BackupCompression::Zstd => {
             let mut packed = zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?;
-            // Otherwise only the catalogue could show a changed byte.
+            // Without this checksum, only the catalogue could reveal a corrupted byte.
             packed.include_checksum(true)?;
             (Box::new(packed), None)
         }
     })
 }
 
-/// Encrypts on a thread of its own, beside the upload.
+/// Encrypts the stream on its own thread, concurrently with the upload.
 pub(super) fn encrypt(mut source: BoxedReader, keys: &EncryptionKeys) -> io::Result<BoxedReader> {
     let Some(recipients) = keys.recipients.clone() else { return Ok(source) };
     Ok(Box::new(Pipe::start("encrypt", move |sink| {

@@ -1,4 +1,5 @@
-//! What a node must know of its backups before it runs: their memory, and their archives.
+//! Determines what a node must know about its backup targets before it runs: how much memory to set
+//! aside for them, and which archives (Raft logs stored at a target) exist.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -13,7 +14,7 @@ use crate::db::mark::Mark;
 use crate::restore::ConfiguredArchives;
 use crate::settings::ClusterState;
 
-/// The file of `-auto-backup` as it was read. The default stands for a box without one.
+/// The `-auto-backup` file as it was read. The default value represents a host without one.
 #[derive(Clone, Default)]
 pub(super) struct BackupFile {
     pub(super) fingerprint: Option<ConfigFingerprint>,
@@ -22,16 +23,16 @@ pub(super) struct BackupFile {
 
 impl BackupFile {
     pub(super) fn read(path: &Path, folder: &Path) -> Result<Self, ConfigFileError> {
-        // This comes first, so that an edit in between counts as a change.
+        // Take the fingerprint first, so that an edit between the two reads is detected as a
+        // change.
         let fingerprint = Some(ConfigFingerprint::read(path));
         let plans = config::read(path, folder)?.into_iter().map(|(plan, _)| plan).collect();
         Ok(Self { fingerprint, plans })
     }
 }
 
-/// The backups of a node that starts.
+/// The backup configuration of a node that is starting.
 pub(crate) struct StartingBackups {
-    /// The data directory.
     folder: PathBuf,
     pub(super) file: BackupFile,
     pub(super) budgeted: OnceLock<BackupNeeds>,
@@ -45,8 +46,9 @@ impl StartingBackups {
         Ok(Self { folder: folder.to_owned(), file, budgeted: OnceLock::new(), board })
     }
 
-    /// Decides what the memory budget sets aside. The cluster's targets of the last checkpoint
-    /// count only if they `fit`, because they must not keep a box from starting.
+    /// Decides how much memory the budget sets aside for backups. The cluster's targets, as of the
+    /// last checkpoint, are included only if they `fit`, because they must not keep a node from
+    /// starting.
     pub(crate) fn budget(&self, fit: impl FnOnce(BackupNeeds) -> bool) -> BackupNeeds {
         *self.budgeted.get_or_init(|| {
             let state = Mark::read(&self.folder.join("db")).map(|it| it.standing.cluster_state());
@@ -55,7 +57,7 @@ impl StartingBackups {
         })
     }
 
-    /// The archives from which a sole voter takes the lost end of its log.
+    /// The archives from which a sole voter can recover the lost end of its log.
     pub(crate) fn archives(&self) -> ConfiguredArchives<'_> {
         ConfiguredArchives(Box::new(|state| {
             let name = |plan: &BackupPlan| match &self.file.fingerprint {

@@ -1,4 +1,11 @@
-//! The status of all targets together. A figure for the whole is that of the worst target.
+//! The combined status of all backup targets of a node.
+//!
+//! `Board` is the handle through which the API reads this status for `/status`, `/metrics` and
+//! `/readyz`, and requests backups and reloads. Each target's own state is in `target_status`. A
+//! combined figure is that of the worst target.
+//!
+//! An *archive* is the Raft log stored at a target between backups, and a *timeline* is one
+//! cluster's history in it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,27 +35,27 @@ pub struct Board(Arc<Mutex<BoardState>>);
 #[derive(Debug)]
 struct BoardState {
     targets: Arc<[TargetStatus]>,
-    /// They include the cluster's targets that this node cannot run.
+    /// Also includes the cluster's targets that this node cannot run.
     summaries: Vec<TargetSummary>,
     reloader: Option<Weak<dyn Reload>>,
-    /// Why the targets are not those of the file.
+    /// The reason why the running targets differ from the `-auto-backup` file.
     reload_error: Option<String>,
     version: u64,
 }
 
 /// Lets [`Board`] call the owner of the threads, which itself holds the `Board`.
 pub(super) trait Reload: Send + Sync {
-    /// Follows the file and the cluster's targets, if they have changed.
+    /// Applies any changes of the file and of the cluster's targets.
     fn reload(&self) -> Result<(), ReloadError>;
     /// Fails on a follower whose file encrypts to other keys than the leader's.
     fn compare_with_leader(&self) -> Result<(), ReloadError>;
     fn file(&self) -> Option<PathBuf>;
     fn data_directory(&self) -> &Path;
-    /// The targets that this node would have if the cluster took the `new` ones.
+    /// The targets that this node would have if the `new` ones were added to the cluster.
     fn summaries_with(&self, new: &[ClusterTarget]) -> Vec<TargetSummary>;
 }
 
-/// Why a backup would not be what the file of `-auto-backup` asks for.
+/// The reason why a backup would not match the `-auto-backup` file.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReloadError {
     #[error("{0}. Scheduled backups go on with the earlier settings until you correct the file")]
@@ -80,7 +87,7 @@ impl ReloadError {
 /// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
 pub(crate) type TargetGauge = (&'static str, &'static str, Vec<(String, u64)>);
 
-/// How well this node can read an archive. The best comes first.
+/// How well this node can read an archive, ordered from best to worst.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Readability {
     #[default]
@@ -109,7 +116,8 @@ impl Board {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// The last target can go at any moment, so no method relies on this.
+    /// Whether there is any target. The last one can be removed at any time, so no method relies on
+    /// this.
     pub(crate) fn has_targets(&self) -> bool {
         !self.targets().is_empty()
     }
@@ -118,7 +126,8 @@ impl Board {
         os::lock(&self.0).summaries.clone()
     }
 
-    /// Like [`Self::summaries`], and a folder that has failed a follower's test is an error too.
+    /// Like [`Self::summaries`], but also includes the disk of each directory target, and an error
+    /// if the directory failed a follower's test.
     pub(crate) fn tested_summaries(&self) -> Vec<TargetSummary> {
         let (mut all, targets) = (self.summaries(), self.targets());
         for summary in all.iter_mut().filter(|it| it.error.is_none()) {
@@ -129,7 +138,7 @@ impl Board {
         all
     }
 
-    /// Rises whenever a changed file or other targets of the cluster take effect.
+    /// Increases whenever a change of the file or of the cluster's targets takes effect.
     pub(crate) fn version(&self) -> u64 {
         os::lock(&self.0).version
     }
@@ -142,7 +151,8 @@ impl Board {
         }
     }
 
-    /// Says why this node does not run a target of the cluster, or the one with this label.
+    /// Reports a target of the cluster that this node cannot run. With `label`, only that target is
+    /// considered.
     pub(crate) fn not_run(&self, label: Option<&str>) -> Option<Finding> {
         let mut all = self.summaries();
         all.retain(|it| label.is_none_or(|label| it.label == label));
@@ -152,7 +162,7 @@ impl Board {
         Some(Finding::new(FindingKind::TargetNotRun, &text, fix))
     }
 
-    /// What is wrong with this box's ways to the targets, whoever leads.
+    /// The problems with this host's access to the targets, which apply whichever node leads.
     pub(crate) fn box_findings(&self) -> Vec<Finding> {
         self.targets()
             .iter()
@@ -161,7 +171,7 @@ impl Board {
             .collect()
     }
 
-    /// The present targets. A change of the file replaces them.
+    /// The current targets. A reload replaces them.
     pub(super) fn targets(&self) -> Arc<[TargetStatus]> {
         Arc::clone(&os::lock(&self.0).targets)
     }
@@ -178,22 +188,23 @@ impl Board {
         os::lock(&self.0).reloader.as_ref()?.upgrade()
     }
 
-    /// The file of `-auto-backup`.
+    /// The path of the `-auto-backup` file.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         self.reloader()?.file()
     }
 
-    /// Follows the file and the cluster's targets, if they have changed.
+    /// Applies any changes of the file and of the cluster's targets.
     pub(crate) fn reload(&self) -> Result<(), ReloadError> {
         self.reloader().map_or(Ok(()), |reloader| reloader.reload())
     }
 
-    /// Says which safeguard stays in effect although the file has dropped it.
+    /// Returns a message if a safeguard, such as `append_only`, stays in effect although the file
+    /// has dropped it.
     pub(crate) fn held(&self) -> Option<String> {
         self.targets().iter().find_map(|target| target.plan.held.clone())
     }
 
-    /// Shows the outcome of a reload, and logs an error once.
+    /// Records the outcome of a reload in the status, and logs each new error once.
     pub(super) fn note_reload(&self, done: &Result<(), ReloadError>) {
         let reload_error = done.as_ref().err().map(ReloadError::to_string);
         let before = std::mem::replace(&mut os::lock(&self.0).reload_error, reload_error.clone());
@@ -202,12 +213,13 @@ impl Board {
         }
     }
 
-    /// Fails unless an on-demand backup on this node would follow its file.
+    /// Reloads the configuration, and fails unless an on-demand backup would match this node's
+    /// file.
     pub(crate) fn prepare_on_demand(&self) -> Result<(), ReloadError> {
         self.reloader().map_or(Ok(()), |it| it.reload().and_then(|()| it.compare_with_leader()))
     }
 
-    /// Like [`Self::take_at`] for the present targets. It begins anew if they are replaced.
+    /// Like [`Self::take_at`], for the current targets. Starts again if a reload replaces them.
     pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> OnDemandAnswer {
         loop {
             let targets = self.targets();
@@ -220,7 +232,7 @@ impl Board {
         }
     }
 
-    /// For each target, the beginnings of the keys that it encrypts to.
+    /// For each target, a prefix of each public key that it encrypts to.
     pub(super) fn recipients(&self) -> Vec<Vec<String>> {
         self.targets().iter().map(|target| target.plan.keys.short_names()).collect()
     }
@@ -243,22 +255,23 @@ impl Board {
         !self.archives().is_empty()
     }
 
-    /// The timelines that this node writes, once they have a backup. Those that it can best read
-    /// come first.
+    /// The timelines that this node writes and that already have a backup. Those that the node can
+    /// read best come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut all = self.archives();
         sort::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
         all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 
-    /// The name of the timeline that this node writes, once it has a backup. Of several, it is the
-    /// one that the node can best read.
+    /// The name of the timeline that this node writes, once it has a backup. If there are several,
+    /// this is the one that the node can read best.
     pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
         first.map_or_else(|| self.first_archive().timeline(), Ok)
     }
 
-    /// Without an archive, the result serves to say so.
+    /// The first archive. If there is none, returns a placeholder whose methods report that as an
+    /// error.
     fn first_archive(&self) -> SharedArchiveStatus {
         let first = self.archives().into_iter().next();
         first.map_or_else(|| SharedArchiveStatus::new(None), |it| it.archive)
@@ -271,7 +284,8 @@ impl Board {
         target.map_or_else(|| self.first_archive(), |it| it.archive).open(timeline, stop)
     }
 
-    /// Says why an archive does not protect the newest writes, or a newest backup does not count.
+    /// Returns the reason if an archive does not protect the newest writes, or a newest backup
+    /// cannot be relied on.
     pub fn alarm(&self) -> Option<String> {
         let (alarm, label) = self
             .targets()
@@ -280,20 +294,20 @@ impl Board {
         Some(if self.targets().len() > 1 { format!("target {label}: {alarm}") } else { alarm })
     }
 
-    /// Brings [`Self::alarm`] up to date with the targets that answer quickly.
+    /// Brings [`Self::alarm`] up to date for the targets that respond quickly.
     pub(crate) fn check_newest(&self) {
         super::requests::wait(
             self.targets().iter().filter_map(TargetStatus::check_newest).collect(),
         );
     }
 
-    /// Time since the database last matched the newest verified backup, at the target that has
-    /// waited longest.
+    /// The time since the database last matched the newest verified backup, at the target where
+    /// that is longest.
     pub fn verified_age(&self) -> Option<Duration> {
         oldest(self.targets().iter().map(TargetStatus::verified_age))
     }
 
-    /// Names the target of [`Self::verified_age`], if there are several.
+    /// The label of the target that [`Self::verified_age`] refers to, if there are several targets.
     pub(crate) fn stalest(&self) -> Option<String> {
         let targets = self.targets();
         if targets.len() < 2 {
@@ -354,8 +368,8 @@ impl Board {
         ]
     }
 
-    /// The `auto_backups` section of `/status`: that of the first target in trouble, or of the
-    /// first one. Several targets are also listed in `targets`.
+    /// The `auto_backups` section of `/status`. It describes the first target that has a problem,
+    /// or else the first target. If there are several, all are also listed in `targets`.
     pub fn status(&self) -> Value {
         let is_troubled =
             |it: &&TargetStatus| it.gauges().failures > 0 || it.failure(Probe::BackupAge).is_some();
@@ -386,8 +400,8 @@ impl Board {
         self.targets().iter().map(TargetStatus::overview).collect()
     }
 
-    /// What a follower must know of the archive with the key `target`. For another key, it learns
-    /// what all archives have.
+    /// Reports to a follower on the archive with the requested key. For an unknown key, reports on
+    /// the archive that is furthest behind, since all archives have those entries.
     pub(super) fn report_to_follower(&self, question: &ArchiveQuestion) -> ArchiveReport {
         let target = question.target.as_deref();
         let is_asked = |it: &&TargetStatus| it.archive(|log| Some(log.key.as_str()) == target);

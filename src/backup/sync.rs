@@ -1,10 +1,15 @@
-//! Waits until the targets have all writes, for `backups sync` and `backups add`.
+//! Waits until the backup targets have all writes, for `quorlite backups sync` and `backups add`.
+//! Also implements `backups claim`.
 //!
-//! A target with an archive gets the rest of the log. Any other gets a full backup, if anything has
-//! changed. A sync fails if a plain restore would give another timeline, or would ask.
+//! A target with an archive (the Raft log stored between backups) gets the rest of the log. Any
+//! other target gets a full backup if anything has changed. A sync fails if a default restore would
+//! choose a diverged timeline (another history of the data), or would ask the user to choose.
 //!
-//! A sync also checks the log since the last full backup, and takes a new backup if a file is lost or
-//! in cold storage. It leaves that to the daily check at a target without a listing.
+//! A sync also checks the log since the last full backup, and takes a new backup if a file is lost
+//! or in cold storage. At a target without a listing, this is left to the daily check.
+//!
+//! This code runs on the thread of the request, and gives up when the caller's `keep_waiting`
+//! callback returns false.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;
@@ -24,15 +29,18 @@ use crate::restore::catalogue::BackupRecord;
 use crate::util::stop::Stop;
 use crate::util::streams;
 
-/// A newer backup can replace the one that is being read. That rarely happens twice in a row.
+/// The number of attempts to read a backup back. A newer backup can replace the one that is being
+/// read, but rarely twice in a row.
 const READS_MAX: u32 = 3;
 
-/// A sync reads the newest backup in a folder up to this size, which takes a USB stick seconds. It
-/// may run every minute, so a larger one is left to the daily check.
+/// At a directory target, a sync reads the newest backup if it is no larger than this, which takes
+/// seconds on a USB stick. A sync may run every minute, so larger backups are left to the daily
+/// check.
 const READ_BYTES_MAX: u64 = 64 << 20;
 
 impl Board {
-    /// Takes a backup that claims the place of the other timelines, at each target that needs it.
+    /// Takes a backup that declares this cluster the successor of any diverged timelines, so that a
+    /// default restore chooses it.
     pub(crate) fn claim(&self, waits: &dyn Fn() -> bool) -> OnDemandAnswer {
         let targets = self.targets();
         targets.iter().for_each(|target| target.with(|it| it.wants_claim = true));
@@ -40,7 +48,7 @@ impl Board {
             Self::take_at(&targets, &|| waits() && Arc::ptr_eq(&targets, &self.targets()));
         for (target, report) in targets.iter().zip(&mut reports) {
             target.with(|it| it.wants_claim = false);
-            // Moments that were lost before do not make the claim fail.
+            // Points in time that were lost earlier do not make the claim fail.
             if report.backup.is_some() && waits() {
                 report.error = target.storage_failure(Probe::Sync);
             }
@@ -56,10 +64,11 @@ impl Board {
         OnDemandAnswer { targets: reports }
     }
 
-    /// Waits until each target can restore the applied entries, and reports on each. With
-    /// `read_back`, only the cluster's targets with those labels count, and their newest backups are
-    /// downloaded. With `accept`, the labels may be those of any targets. `None` if `waits` has said
-    /// no, or the targets were replaced.
+    /// Waits until each target can restore the applied entries, and reports on each.
+    ///
+    /// With `read_back`, only the cluster's targets with those labels are synced, and their newest
+    /// backups are downloaded. With `accept`, the labels may refer to any targets. Returns `None`
+    /// if `keep_waiting` returned false, or a reload replaced the targets.
     pub(crate) fn sync(
         &self,
         node: &Handle,
@@ -74,7 +83,7 @@ impl Board {
         } else if !read_back.is_empty() {
             meant.retain(|it| it.cluster_label.as_ref().is_some_and(|it| read_back.contains(it)));
         }
-        // All begin at once, so that a target that hangs keeps no write from the others.
+        // Start all targets first, so that one that hangs does not keep writes from the others.
         let mut begun = Vec::new();
         let mut all: Vec<_> = meant.iter().filter_map(on_demand::not_run).collect();
         for target in targets.iter().filter(|it| meant.iter().any(|of| of.label == it.plan.label)) {
@@ -85,7 +94,8 @@ impl Board {
                     continue;
                 }
             };
-            // Without new entries, only the check of the index shows a target that is away.
+            // Without new entries, only a check of the archive's index detects an unavailable
+            // target.
             target.archive(|log| (log.needs_index_check, log.is_awaited) = (true, true));
             let backup = target.plan.log.is_none().then(|| request_backup(target));
             begun.push((target, backup, accepted));
@@ -134,7 +144,8 @@ impl Board {
     }
 }
 
-/// Renews the finding about what a plain restore would give.
+/// Checks again what a default restore would choose, and updates the finding about it (see
+/// `restorable`).
 fn ask_planner(
     target: &TargetStatus,
     node: &Handle,
@@ -146,7 +157,8 @@ fn ask_planner(
     };
     let mut rivals = find()?;
     if rivals.is_some() {
-        // A sign of life is enough against a drill that has written nothing.
+        // If the other timeline is a restore drill that has written nothing, it is enough to record
+        // that this cluster still runs.
         target.with(|it| it.wants_sign_of_life = true);
         let mut lookup = None;
         while waits() {
@@ -177,7 +189,8 @@ fn back_up(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<(), OnDema
     send_log(target, waits)
 }
 
-/// A lost log file cuts off all later writes, until a new backup has them.
+/// Syncs the archive and checks its newest files. A lost log file makes all later writes
+/// unrestorable, so in that case this takes a new backup.
 fn sync_and_check(
     target: &TargetStatus,
     goal: u64,
@@ -207,7 +220,7 @@ fn sync_archive(
     waits: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
     let pause = || waits().then(|| sleep(POLL_EVERY)).ok_or(OnDemandError::Ended);
-    // The log is of no use without the backup before it.
+    // The log is useless without the backup before it, so check that backup first.
     let mut lookup = None;
     while !target.archive(|log| log.is_backing_up) {
         lookup = lookup.or_else(|| target.requests.request_lookup_now());
@@ -221,14 +234,14 @@ fn sync_archive(
         while target.archive(|log| log.is_backing_up && log.needs_backup()) {
             target.long_outage().map_or_else(pause, |why| Err(OnDemandError::Failed(why)))?;
         }
-        // A second attempt gets over a replaced index.
+        // A second attempt recovers from a replaced index.
         if target.archive(|log| log.error.is_some() || log.archived < goal || log.is_closed()) {
             send_log(target, waits)?;
         }
         if let Some(why) = target.archive(|log| log.error.clone()) {
             return Err(OnDemandError::Failed(why));
         }
-        // The thread takes a needed backup by itself, but it pauses after a failure.
+        // The `backup` thread takes a needed backup by itself, but pauses after a failure.
         let has_failed = target.archive(|log| log.has_backup_failed && log.needs_backup());
         if has_failed || target.lost().is_some() {
             back_up(target, waits)?;
@@ -242,7 +255,7 @@ fn sync_archive(
     }
 }
 
-/// Returns the name of the backup that it has read.
+/// Downloads and checks the newest backup, and returns its name.
 fn read_newest(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<String, OnDemandError> {
     if target.newest().is_some_and(|it| it.encrypted_to != target.plan.keys.short_names()) {
         back_up(target, waits)?;
@@ -261,7 +274,8 @@ fn read_newest(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<String
     }
 }
 
-/// Compares the stored bytes with those that were sent, which needs no secret key.
+/// Downloads a backup and compares it with the recorded size and checksum, which needs no secret
+/// key.
 fn compare(
     target: &TargetStatus,
     backup: &BackupRecord,

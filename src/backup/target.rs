@@ -1,4 +1,8 @@
-//! A target: the storage backend of the backups, together with their catalogue.
+//! A backup target: a storage backend (directory, bucket or command) together with its catalogue,
+//! the JSON file that lists its backups.
+//!
+//! This layer hides where the catalogue is kept, and copes with credentials that permit writing but
+//! not reading.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -26,7 +30,7 @@ pub struct Context {
 /// The result of looking up a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The target cannot tell.
+    /// The target cannot determine whether the backup exists.
     Unknown,
     /// The backup does not exist.
     Absent,
@@ -37,7 +41,7 @@ pub enum Found {
 pub(crate) struct BackupTarget {
     pub(crate) backend: Box<dyn StorageBackend>,
     pub(super) context: Context,
-    /// The link of `backend` alone.
+    /// The state of the network connection, used only by `backend`.
     pub(super) link: Link,
     home: CatalogueHome,
     /// Whether there may be a catalogue that this node has no right to read.
@@ -48,8 +52,10 @@ pub(crate) struct BackupTarget {
 
 /// Where the catalogue is kept.
 enum CatalogueHome {
+    /// At the target, next to the backups.
     Folder,
-    /// The credentials may not allow reading it.
+    /// In the bucket, where the credentials may not allow reading it. The facts record whether this
+    /// node has ever read it.
     Bucket(TargetFacts),
     /// A command's real destination is unknown, so the nodes keep the catalogue.
     Nodes(ReplicatedCatalogue),
@@ -68,7 +74,7 @@ impl BackupTarget {
             sub.take("endpoint")
         );
         let home = match backend.kind() {
-            // Whoever prunes it must find the catalogue there.
+            // The machine that prunes the target must find the catalogue there.
             BackendKind::Command if address.is_append_only => CatalogueHome::Folder,
             BackendKind::Folder => CatalogueHome::Folder,
             BackendKind::Bucket => {
@@ -90,7 +96,7 @@ impl BackupTarget {
         })
     }
 
-    /// For one of several commands, so that the nodes keep a catalogue for each.
+    /// Makes the nodes keep a separate catalogue for this command, because there are several.
     pub(super) fn use_per_command_catalogue(&mut self) {
         if let CatalogueHome::Nodes(catalogue) = &mut self.home {
             catalogue.is_per_command = true;
@@ -121,7 +127,8 @@ impl BackupTarget {
         }
     }
 
-    /// Opens a file, if the target is a command that can print it. Such a target tells no sizes.
+    /// Opens a file if the target is a command that can print it. Such a target does not report
+    /// sizes.
     pub(super) fn fetch(&self, name: &str) -> Option<BoxedReader> {
         if self.backend.kind() != BackendKind::Command {
             return None;
@@ -129,7 +136,8 @@ impl BackupTarget {
         self.backend.get(name).ok()
     }
 
-    /// Identifies the stored version of a backup; `None` if the backend does not tell.
+    /// Identifies the stored version of a backup. Returns `None` if the backend does not report
+    /// one.
     pub(crate) fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
         match self.backend.version(name) {
             Err(BackendError::Denied(_)) => Ok(None),
@@ -137,7 +145,7 @@ impl BackupTarget {
         }
     }
 
-    /// Stores a backup, unless its name no longer holds what was `seen`.
+    /// Stores a backup, unless the file under its name has changed since it was `seen`.
     pub(crate) fn put(
         &self,
         copy: &Copy,
@@ -182,7 +190,8 @@ impl BackupTarget {
         }
     }
 
-    /// Whether this node would take a refusal of the catalogue for keys that may only write.
+    /// Whether this node has never read the bucket's catalogue. It would then interpret a denied
+    /// read as a sign of write-only credentials.
     pub(super) fn has_never_read(&self) -> bool {
         let CatalogueHome::Bucket(facts) = &self.home else { return false };
         facts.get(TargetFact::ReadableCatalogue).is_none()

@@ -1,10 +1,15 @@
-//! What is wrong with one target. All probes of the backups ask [`TargetStatus::failure`].
+//! Derives the findings (the problems that `quorlite doctor` lists) of one backup target from its
+//! status.
+//!
+//! All health probes of the backups, such as `/readyz` and the heartbeat, use
+//! [`TargetStatus::failure`].
 
 use super::box_checks::pinned_disk;
 use super::target_status::{TargetState, TargetStatus};
 use crate::findings::{Finding, FindingKind, Probe};
 
-/// The kinds that are about one box's way to the target. Only the leader knows the others.
+/// The kinds that concern one host's access to the target. Only the leader knows about the other
+/// kinds.
 const OF_BOX: [FindingKind; 3] =
     [FindingKind::OutOfReach, FindingKind::SameDisk, FindingKind::FolderNotSynced];
 
@@ -15,8 +20,8 @@ const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backu
 const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run REINDEX";
 
 impl TargetStatus {
-    /// Sets the text and the fix of this target's finding of a kind, or clears it. It stays until
-    /// the next call, also across a change of leader.
+    /// Sets the text and the fix of this target's finding of the given kind, or clears it with
+    /// `None`. The finding stays until the next call, even across a change of leader.
     pub(super) fn set_finding(&self, kind: FindingKind, found: Option<(String, String)>) {
         self.with(|state| {
             state.findings.retain(|it| it.kind != kind);
@@ -24,17 +29,18 @@ impl TargetStatus {
         });
     }
 
-    /// What [`Self::set_finding`] has set.
+    /// Returns the finding that [`Self::set_finding`] has set.
     pub(super) fn finding(&self, kind: FindingKind) -> Option<Finding> {
         self.with(|state| state.findings.iter().find(|it| it.kind == kind).cloned())
     }
 
-    /// Says why this target fails a probe.
+    /// Returns the reason if this target fails `probe`.
     pub(super) fn failure(&self, probe: Probe) -> Option<String> {
         self.describe_findings(|kind| kind.fails(probe))
     }
 
-    /// Like [`Self::failure`], for a command that promises only to store a backup.
+    /// Like [`Self::failure`], but ignores which timeline a restore would choose. This is for
+    /// commands that promise only to store a backup.
     pub(super) fn storage_failure(&self, probe: Probe) -> Option<String> {
         self.describe_findings(|kind| kind.fails(probe) && kind != FindingKind::NotRestorable)
     }
@@ -51,7 +57,7 @@ impl TargetStatus {
         sentences.reduce(|all, next| format!("{all}. Also, {next}"))
     }
 
-    /// What counts while this node leads.
+    /// The findings that apply while this node leads.
     pub(super) fn findings(&self) -> Vec<Finding> {
         let (lost, unsent) = self.archive(|log| (log.lost_moments(), log.write_alarm()));
         let of_log = [(FindingKind::LostMoments, lost), (FindingKind::LogNotStored, unsent)];
@@ -90,7 +96,7 @@ impl TargetStatus {
         ]
     }
 
-    /// What counts whoever leads.
+    /// The findings about this host's access to the target, which apply whichever node leads.
     pub(super) fn box_findings(&self) -> Vec<Finding> {
         let mut all: Vec<_> = OF_BOX.into_iter().filter_map(|kind| self.finding(kind)).collect();
         let folder = self.with(|state| state.real_folder.clone());
@@ -102,7 +108,7 @@ impl TargetStatus {
     }
 }
 
-/// Adds the fix to what a target's status says.
+/// Builds a finding from a text in a target's status, and adds the fix for its kind.
 pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
     let fix = match kind {
         FindingKind::NoBackupYet | FindingKind::ArchiveStarting | FindingKind::Unknown => {
@@ -134,6 +140,6 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
         _ => "mend that cause; then: quorlite backups now",
     };
     let found = Finding::new(kind, text, fix);
-    // The count in its text falls with each backup that expires.
+    // Keep the id stable, although the count in the text falls with each backup that expires.
     if kind == FindingKind::NotEncrypted { found.same_while("") } else { found }
 }

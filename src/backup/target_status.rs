@@ -1,7 +1,8 @@
 //! The status of the backups to one target, for `/status`, `/metrics` and `/readyz`.
 //!
-//! The backup thread writes it, and any thread may read it. Ages of backups that this process took
-//! or confirmed use the monotonic clock. Ages read from the catalogue use the wall clock.
+//! The target's `backup` thread writes it, and any thread may read it. Ages of backups that this
+//! process took or confirmed use the monotonic clock. Ages read from the catalogue (the target's
+//! list of backups) use the wall clock.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,14 +25,15 @@ use crate::{duration, os};
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// What a node cannot do with an encrypted archive.
+/// The features that are unavailable if the node has no secret key for an encrypted archive.
 const NO_IDENTITY: &str = "the proof after each backup, and the past in the console and under \
     /db/archive. Run quorlite verify on a machine that has the key";
 
-/// The newest backups that the overview lists. An open console fetches them every few seconds.
+/// How many of the newest backups the overview lists. An open console fetches them every few
+/// seconds.
 const LISTED_MAX: usize = 200;
 
-/// The kinds whose texts are the `warning` of the status.
+/// The kinds of findings (reported problems) that appear as `warning` in the status.
 const WARNINGS: &[FindingKind] = &[
     FindingKind::Shrunk,
     FindingKind::NotRestorable,
@@ -49,7 +51,7 @@ const RELEASED_KEYS: [(&str, &[FindingKind]); 3] = [
     ("keep_warning", &[FindingKind::KeptForMinutes]),
 ];
 
-/// Clones are cheap and share their state.
+/// A handle to one target's status. Clones are cheap and share their state.
 #[derive(Clone)]
 pub(super) struct TargetStatus {
     pub(super) plan: Arc<BackupPlan>,
@@ -66,63 +68,68 @@ impl std::fmt::Debug for TargetStatus {
     }
 }
 
-/// What the backup thread has found.
+/// The mutable part of a target's status.
 #[derive(Default)]
 pub(super) struct TargetState {
-    /// Those that a thread has set. Others follow from the fields below.
+    /// The findings that a thread has set explicitly. Others are derived from the fields below.
     pub(super) findings: Vec<Finding>,
     pub(super) heartbeat_error: Option<String>,
-    /// Asks the thread that stores the settings, if the target carries them.
+    /// Sends requests to the `backup-settings` thread, if the target stores the cluster's settings.
     pub(super) request_settings: Option<Sender<Sender<()>>>,
     pub(super) settings_error: Option<String>,
     /// Number of backups that are not encrypted.
     pub(super) unencrypted: usize,
     pub(super) newest: Option<BackupRecord>,
     newest_age: Age,
+    /// How long the last backup took.
     spent: Duration,
     /// Counts only uploads by this process.
     last_upload_bytes: u64,
-    /// Kept only for a command.
+    /// Set only for a command target, whose catalogue is kept by the nodes.
     catalogue: Option<Catalogue>,
     sequence: u64,
     kept: usize,
-    /// The newest backup comes first. They have no row counts and no lineage, to save memory.
+    /// The backups for the overview, newest first. Row counts and lineage are omitted to save
+    /// memory.
     listed: Vec<BackupRecord>,
     /// The names and times of the backups that their last lookup found missing or changed.
     missed: BTreeSet<(String, i64)>,
     /// The name and time of the newest backup, as of the lookup that found it in cold storage.
     pub(super) cold: Option<(String, i64)>,
-    /// The names that this cluster's takeovers have replaced.
+    /// The cluster names that this cluster's takeovers (manual failovers) have replaced.
     pub(super) replaced: Vec<String>,
     /// Number of this cluster's backups from before a takeover.
     earlier: usize,
     /// Number of other clusters' backups at the same target.
     pub(super) others: usize,
-    /// Those of them that are on a timeline from which this cluster has diverged.
+    /// How many of the `others` are on a timeline from which this cluster has diverged.
     pub(super) diverged: usize,
-    /// Why this follower could not write to the folder if it led.
+    /// The reason why this follower could not write to the directory if it became the leader.
     pub(super) folder_error: Option<String>,
-    /// The folder without symbolic links, as the backup thread found it at its start.
+    /// The directory with symbolic links resolved, as of the start of the `backup` thread.
     pub(super) real_folder: Option<PathBuf>,
     pub(super) disk: Option<FolderDisk>,
-    /// The next lookup must answer the claims of other clusters.
+    /// Makes the next lookup record that this cluster still runs, if another claims to be its
+    /// successor.
     pub(super) wants_sign_of_life: bool,
-    /// The next backup on demand must claim the place of the other timelines.
+    /// Makes the next on-demand backup declare this cluster the successor of any diverged
+    /// timelines.
     pub(super) wants_claim: bool,
     /// Time since the database last matched the newest verified backup.
     verified_age: Age,
     pub(super) failures: u32,
     pub(super) last_error: Option<String>,
-    /// Since when the running upload waits for a connection.
+    /// Since when the running upload has been waiting for a connection.
     pub(super) outage: Option<Instant>,
     /// Milliseconds since 1970; `None` while this node takes no backups.
     pub(super) next_due: Option<i64>,
     /// Milliseconds since 1970.
     running_since: Option<i64>,
+    /// A warning if the database has shrunk by more than half since the previous backup.
     pub(super) shrunk: Option<String>,
     /// The result of the last lookup of the newest backup.
     pub(super) lookup_failure: Option<LookupFailure>,
-    /// When and why the last daily check has failed.
+    /// When and why the last daily check failed.
     pub(super) check_failure: Option<(Instant, String)>,
 }
 
@@ -131,7 +138,7 @@ fn texts_of(findings: &[Finding], kinds: &[FindingKind]) -> Option<String> {
     texts.reduce(|all, next| format!("{all}; {next}"))
 }
 
-/// The name alone does not identify a backup, because a newer one may take it.
+/// Identifies a backup. The name alone is not enough, because a newer backup may reuse it.
 pub(super) fn key(backup: &BackupRecord) -> (String, i64) {
     (backup.name.clone(), backup.taken_at)
 }
@@ -157,7 +164,8 @@ impl Age {
         entry.map_or(Self::Unknown, |entry| Self::At(entry.taken_at))
     }
 
-    /// The current age. `None` also for a backup dated in the future, since a clock was wrong.
+    /// The current age. Returns `None` also for a backup dated in the future, because a clock was
+    /// wrong.
     fn now(self) -> Option<Duration> {
         match self {
             Self::Unknown => None,
@@ -201,17 +209,18 @@ impl TargetStatus {
         access(&mut os::lock(&self.state))
     }
 
-    /// Reads or changes the archive's status. Returns the default if there is no archive.
+    /// Reads or changes the status of the archive (the Raft log stored at the target). Returns the
+    /// default value if there is no archive.
     pub(super) fn archive<T: Default>(&self, access: impl FnOnce(&mut ArchiveStatus) -> T) -> T {
         self.archive.with(access)
     }
 
-    /// The target for a reader, with its catalogue if only the nodes have that.
+    /// The target's location for a reader, and its catalogue if only the nodes have that.
     pub(super) fn location(&self) -> (TargetLocation, Option<Catalogue>) {
         (self.plan.location(), self.with(|state| state.catalogue.clone()))
     }
 
-    /// Begins to bring the findings up to date with the target.
+    /// Requests a check that the newest backup is still at the target, unless a backup is running.
     pub(super) fn check_newest(&self) -> Option<PendingLookup> {
         if self.is_running() { None } else { self.requests.request_lookup() }
     }
@@ -295,7 +304,7 @@ impl TargetStatus {
     pub(super) fn record_backup(&self, entry: &BackupRecord, spent: Duration) {
         self.with(|state| {
             if entry.is_verified {
-                // The age counts from the moment when the snapshot was pinned.
+                // The age counts from when the snapshot was pinned.
                 state.verified_age = Age::from_now(spent);
             }
             state.newest_age = Age::from_now(spent);
@@ -335,7 +344,7 @@ impl TargetStatus {
         self.archive(|log| log.is_backing_up = since.is_some());
     }
 
-    /// Time since the database last matched the newest verified backup, or its checked log.
+    /// The time since the database last matched the newest verified backup, or its checked archive.
     pub(super) fn verified_age(&self) -> Option<Duration> {
         [self.with(|state| state.verified_age.now()), self.log_age()].into_iter().flatten().min()
     }
@@ -352,7 +361,7 @@ impl TargetStatus {
         })
     }
 
-    /// The status with the list of backups.
+    /// The status together with the list of backups, for `/overview`.
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
         let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));

@@ -1,5 +1,12 @@
-//! The `backup` thread of a target: watches the clocks and leadership, and takes a backup when one
-//! is due.
+//! The `backup` thread of a target, which takes a backup whenever one is due.
+//!
+//! Every node runs one such thread per target. On the leader, it follows the `Timetable`, serves
+//! on-demand requests, runs the daily check, applies retention, and corrects for jumps of the wall
+//! clock. On a follower, it only tests whether the node could back up if it became the leader.
+//!
+//! This module also owns the target's other threads, such as the one for the *archive* (the Raft
+//! log stored between backups), and stops them in the right order. The *catalogue* is the target's
+//! list of backups.
 
 use std::io;
 use std::sync::Arc;
@@ -26,19 +33,21 @@ use crate::stats::{self, Stat};
 use crate::util::sort;
 use crate::util::stop::Stop;
 
-/// Maximum drift in milliseconds between the two clocks per check. More counts as a jump.
+/// The maximum drift in milliseconds between the wall clock and the monotonic clock per check. More
+/// than that counts as a jump.
 const DRIFT_MAX: u64 = 10_000;
 
 /// Maximum interval between checks of leadership and the wall clock.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
-/// The same while the archive is being opened. No write can be restored before the first backup.
+/// The same interval while the archive is being opened. It is short, because no write can be
+/// restored until the first backup exists.
 const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The longest pause between a follower's attempts to read the catalogue. Each is one request.
 const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
 
-/// How often a follower tests a folder again that has failed, so that its alarm ends by itself.
+/// How often a follower retests a directory that has failed, so that the alarm clears by itself.
 const FOLDER_TEST_EVERY: Duration = Duration::from_mins(1);
 
 /// The running threads; dropping this ends them.
@@ -49,7 +58,7 @@ pub(super) struct TargetThreads {
     stop: Stop,
     worker: Worker,
     settings: Option<SettingsThread>,
-    /// It stops after the backups, so that it sees what they did last.
+    /// Stops after the `backup` thread, so that the archive sees the last backup.
     archiving: Option<ArchiverHandle>,
 }
 
@@ -59,19 +68,20 @@ impl Thread {
         self.0.iter_mut().for_each(TargetThreads::begin_stop);
     }
 
-    /// Ends the threads without sending the last entries.
+    /// Ends the threads without archiving the pending log entries.
     pub(super) fn cancel(self) {
         self.0.iter().filter_map(|it| it.archiving.as_ref()).for_each(ArchiverHandle::cancel);
     }
 
-    /// Prepares the stop. It waits until each archive can restore all writes so far, or
-    /// `is_cancelled` says yes. It cancels the running backups to other targets.
+    /// Prepares for shutdown. Waits until each archive can restore all writes so far, or until
+    /// `is_cancelled` returns true. Running backups to targets without an archive are cancelled.
     pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
         self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(TargetThreads::begin_stop);
         let mut archives: Vec<_> =
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
-        // A supervisor may end the node while it waits for a target that is away.
+        // Drain healthy archives first, because a supervisor may kill the node while it waits for
+        // an unavailable target.
         sort::by_key(&mut archives, |archive| archive.has_alarm());
         let mut was_cancelled = false;
         for archive in archives {
@@ -134,16 +144,17 @@ pub(super) struct BackupScheduler {
     zero: i64,
     /// Monotonic time of the newest backup that this process took.
     taken: Option<Duration>,
-    /// When a schedule began on this node. It tells whether the first backup was missed.
+    /// When this node first ran a cron schedule for the target. It shows whether the first backup
+    /// was missed.
     since: Option<i64>,
     /// Monotonic time at which a follower next tries to read the catalogue.
     next_catalogue_read: Duration,
     restore_watch: RestoreWatch,
     /// Monotonic time at which the leader next applies retention by time.
     next_expiry: Duration,
-    /// Whether the folder has passed its test with a write.
+    /// Whether a directory target has passed a write test.
     has_passed_probe: bool,
-    /// Monotonic time at which a follower next tests a folder that has failed.
+    /// Monotonic time at which a follower next tests a directory that has failed.
     next_folder_test: Duration,
 }
 
@@ -263,7 +274,8 @@ impl BackupScheduler {
         now(self.began)
     }
 
-    /// Finds out whether this follower could back up. It writes only until that has worked once.
+    /// Tests whether this follower could back up to a directory target. It writes a file only until
+    /// that has succeeded once.
     fn test_folder(&mut self) {
         self.next_folder_test = self.now().monotonic + FOLDER_TEST_EVERY;
         let backend = &self.runner.target.backend;
@@ -277,8 +289,8 @@ impl BackupScheduler {
         self.status.with(|it| it.folder_error = tested.err().map(|why| why.to_string()));
     }
 
-    /// Reads a bucket's catalogue on a follower, until that has worked once. As the leader, the
-    /// node then knows that a refusal is temporary, and does not replace the catalogue.
+    /// Reads a bucket's catalogue on a follower, until that has succeeded once. If the node later
+    /// leads, it then knows that a denied read is temporary, and does not overwrite the catalogue.
     fn try_catalogue(&mut self) {
         let now = self.now().monotonic;
         if now < self.next_catalogue_read || !self.runner.target.has_never_read() {
@@ -288,7 +300,8 @@ impl BackupScheduler {
         self.runner.check_reach();
     }
 
-    /// Backups leave the span of `keep` also while no new one is taken.
+    /// Applies retention periodically, because backups leave the time span of `keep` even while no
+    /// new one is taken.
     fn expire_by_time(&mut self) {
         let now = self.now().monotonic;
         if let Some(span) = self.runner.plan.span()
@@ -315,7 +328,7 @@ impl BackupScheduler {
             self.status.set_finding(FindingKind::DamagedBackup, None);
             return;
         }
-        // A leader's own backups show whether the folder works.
+        // A leader's own backups show whether the directory works.
         self.status.with(|it| it.folder_error = None);
         self.status.set_finding(FindingKind::OutOfReach, None);
         match self.runner.load() {
@@ -349,7 +362,8 @@ impl BackupScheduler {
         if before.abs_diff(self.zero) <= DRIFT_MAX || !self.is_leading {
             return;
         }
-        // A box without a hardware clock may be off again before the next count.
+        // Update the backups' ages now, because a host without a hardware clock may be switched off
+        // again before the next update.
         self.next_expiry = Duration::ZERO;
         if let Some(taken) = self.taken {
             let age = os::milliseconds(now.monotonic.saturating_sub(taken));
@@ -364,8 +378,7 @@ impl BackupScheduler {
         self.restore_watch.check_if_due(&mut self.runner);
     }
 
-    /// Calls the heartbeat's URL, unless the backup has a broken index or the archive is in
-    /// trouble.
+    /// Calls the heartbeat URL, unless the backup has a broken index or the archive has a problem.
     fn send_heartbeat(&self) {
         if self.status.newest().is_some() && self.status.failure(Probe::Heartbeat).is_none() {
             self.heartbeat.iter().for_each(Worker::wake);
@@ -375,16 +388,17 @@ impl BackupScheduler {
     fn pin(&mut self, PinRequest { name, id, reply }: PinRequest) {
         let before = self.status.with(|state| (state.failures, state.last_error.clone()));
         let outcome = self.runner.as_listed_work(|runner| runner.pin(&name, id));
-        // An outage during this upload is no failure of the scheduled backups.
+        // An outage during this upload must not count as a failure of the scheduled backups.
         self.status
             .with(|state| ((state.failures, state.last_error), state.outage) = (before, None));
         reply.send(outcome.map_err(|why| OnDemandError::Failed(why.to_string()))).ok();
     }
 
-    /// Takes a backup that has all writes so far.
+    /// Takes a backup that contains all writes so far.
     pub(super) fn take_on_demand(&mut self) -> OnDemandResult {
         self.runner.unasked_since = None;
-        // A second check ends the alarm of the first, and finds the files that are back.
+        // Repeating the check clears the alarm of the previous one, and finds files that have
+        // reappeared.
         if self.runner.plan.span().is_some() && self.runner.plan.log.is_some()
             || !self.runner.damaged.is_empty()
             || self.status.with(|it| it.check_failure.is_some())
@@ -398,14 +412,16 @@ impl BackupScheduler {
             self.runner.claimed = rivals.map_err(|why| OnDemandError::Failed(why.to_string()))?;
         }
         let goal = self.runner.host.position().changed;
-        // After a load, the archive first gets the database as the load left it.
+        // After a load (a replacement of the database), the archive first gets the state right
+        // after it, so a second backup may be needed.
         let first = self.take_one(false)?;
         self.runner.check_rules();
         let is_old = self.status.newest().is_some_and(|copy| copy.data_version().changed < goal);
         if is_old { self.take_one(false) } else { Ok(first) }
     }
 
-    /// An unscheduled backup leaves the timetable alone, or frequent loads would put it off.
+    /// Takes one backup. An unscheduled one does not affect the timetable, because frequent loads
+    /// would otherwise keep postponing the scheduled backup.
     fn take_one(&mut self, is_scheduled: bool) -> OnDemandResult {
         let now = self.now();
         self.runner.is_scheduled = is_scheduled;
@@ -430,7 +446,7 @@ impl BackupScheduler {
                 self.check_restore();
                 self.send_heartbeat();
             }
-            // Retry soon, because the first tables may be created at any moment.
+            // Retry soon, because the first tables may be created at any time.
             Ok(BackupOutcome::Empty) => {
                 self.status.with(|it| it.lookup_failure = None);
                 self.timetable.failed(self.now());

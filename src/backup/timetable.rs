@@ -1,10 +1,13 @@
-//! Computes when the next backup is due. Pure: the caller passes in both clocks.
+//! Computes when the next automatic backup is due. This is pure code: the caller, the `backup`
+//! thread, passes in both clocks.
 //!
-//! An interval uses the monotonic clock. A schedule uses the wall clock, which may jump by years.
-//! After a jump forward, one backup makes up for all missed ones. After a jump back, the next time
-//! is recomputed. A schedule starts at most about one backup per minute.
+//! An interval uses the monotonic clock. A schedule has the five fields of cron, in UTC, and uses
+//! the wall clock, which may jump by years. After a jump forward, one backup makes up for all
+//! missed ones. After a jump back, the next time is recomputed. A schedule starts at most about one
+//! backup per minute.
 //!
-//! A schedule has the five fields of cron, in UTC.
+//! Failed backups are retried with exponential backoff. An *extra* backup is one outside the
+//! timetable, such as an on-demand backup, and does not move the next due time.
 
 use std::time::Duration;
 
@@ -28,19 +31,21 @@ const GAP_MIN: Duration = Duration::from_secs(50);
 /// restarts more often than the interval would never take one.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
-/// These gaps fill whole weeks of a schedule with up to six days a week.
+/// The number of gaps that `mean_gap` averages. It covers whole weeks for a schedule with up to six
+/// days a week.
 const GAPS_SAMPLED: i64 = 60;
 
-/// A year has every gap of a schedule.
+/// The number of days that `longest_gap` examines. A year includes every gap of a schedule.
 const DAYS_SAMPLED: u32 = 366;
 
 pub(super) const DAY_MS: i64 = 86_400_000;
 
-/// Zero-based positions of the two day fields.
+/// Zero-based positions of the two day fields in a cron expression.
 const DAY_OF_MONTH: usize = 2;
 const WEEKDAY: usize = 4;
 
-/// A full backup is due after this time however short the log is, so that old log can expire.
+/// Without an interval or schedule, a full backup is due after this time however short the archived
+/// log is, so that old log files can expire.
 pub(super) const AGE_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// When backups are due.
@@ -48,12 +53,12 @@ pub(super) const AGE_MAX: Duration = Duration::from_hours(30 * 24);
 pub(super) enum BackupFrequency {
     Every(Duration),
     At(CronSchedule),
-    /// When `chain` says so, or after [`AGE_MAX`].
+    /// When the archived log has grown enough (see `chain`), or after [`AGE_MAX`].
     ByLog,
 }
 
 impl BackupFrequency {
-    /// Takes `interval` or `schedule`, if there is one.
+    /// Removes and parses the field `interval` or `schedule`, if there is one.
     pub(super) fn take(fields: &mut Fields) -> Result<Option<Self>, ConfigError> {
         match (fields.duration("interval")?, fields.text("schedule")?) {
             (Some(_), Some(_)) => {
@@ -90,8 +95,9 @@ pub(super) struct Timetable {
     next_monotonic: Duration,
     /// The next due time of a schedule, on the wall clock, if there is one.
     next_wall: Option<i64>,
+    /// When a failed backup is retried, on the monotonic clock.
     retry: Option<Duration>,
-    /// Only backups outside the timetable have failed, so the retry is such a backup too.
+    /// Whether only extra backups have failed, so that the retry is an extra backup too.
     is_retry_extra: bool,
     failures: u32,
     last_start: Option<Duration>,
@@ -167,7 +173,7 @@ impl Timetable {
         self.retry.is_some()
     }
 
-    /// Whether a backup that is due only repeats one outside the timetable.
+    /// Whether the backup that is due is only the retry of an extra backup.
     pub(super) fn retries_only_extra(&self, now: ClockTimes) -> bool {
         self.is_retry_extra && !self.has_reached_next(now)
     }
@@ -270,14 +276,14 @@ impl CronSchedule {
         Ok(schedule)
     }
 
-    /// The usual milliseconds between two occurrences, for comparing schedules.
+    /// The mean time in milliseconds between two occurrences, for comparing schedules.
     pub(super) fn mean_gap(&self) -> Option<i64> {
         let first = self.next(0)?;
         let last = (0..GAPS_SAMPLED).try_fold(first, |at, _| self.next(at))?;
         Some((last - first) / GAPS_SAMPLED)
     }
 
-    /// The most milliseconds between two days with an occurrence.
+    /// The longest time in milliseconds between two days with an occurrence.
     pub(super) fn longest_gap(&self) -> Option<i64> {
         let (mut at, mut longest) = (self.next(0)?, 0);
         for _ in 0..DAYS_SAMPLED {
@@ -323,7 +329,7 @@ mod tests {
         Timetable::new(BackupFrequency::Every(Duration::from_secs(seconds)), at(0, 0))
     }
 
-    /// Counts the backups started during `seconds`, all successful. `wall` gives the wall clock.
+    /// Counts the backups started during `seconds`, all successful. `wall` returns the wall clock.
     fn starts(
         table: &mut Timetable,
         seconds: std::ops::Range<u64>,

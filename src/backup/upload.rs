@@ -1,7 +1,9 @@
-//! Uploads a staged backup to its target, and records it in the catalogue.
+//! Uploads a staged (copied and verified) backup to its target, and records it in the catalogue
+//! (the target's list of backups) before and after the upload.
 //!
-//! A backup without a timestamp replaces the previous one only if the database is known to descend
-//! from that. Any other file is renamed first: it may be the last backup of a lost database.
+//! Without `timestamp`, every backup has the same file name. A new backup then replaces the
+//! existing file only if the database is known to descend from it. Any other file is renamed first,
+//! because it may be the last backup of a lost database.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -24,11 +26,11 @@ use crate::restore::{label, next_alive_at, zstd_label};
 /// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
 
-/// A client that waits for a backup learns of an outage after this time. Most are shorter.
+/// A client that waits for a backup is told of an outage after this time. Most outages are shorter.
 const OUTAGE_TOLD_AFTER: Duration = Duration::from_mins(1);
 
 impl BackupRunner {
-    /// Sends and catalogues a backup.
+    /// Uploads a backup and records it in the catalogue.
     pub(super) fn send(
         &mut self,
         staged: &mut StagedBackup,
@@ -84,7 +86,8 @@ impl BackupRunner {
         Ok(taken)
     }
 
-    /// Labels and encrypts a compressed backup, and describes it for the backend.
+    /// Embeds the backup's metadata label in the compressed stream and encrypts it. Returns the
+    /// description for the backend, and the stream to upload.
     pub(super) fn prepare_upload(
         &self,
         backup: &BackupRecord,
@@ -109,15 +112,17 @@ impl BackupRunner {
         Ok((description, self.status.requests.counting("sending", source)))
     }
 
-    /// Lets an upload wait for the end of an outage, and shows the outage in the status.
+    /// Returns a callback that lets an upload wait for the end of an outage, and shows the outage
+    /// in the status.
     ///
-    /// A staged file holds no snapshot. A pinned snapshot is released at its usual limits.
+    /// Waiting is safe because a staged file holds no snapshot, and a pinned snapshot is released
+    /// at its usual limits.
     pub(super) fn waiter(&self) -> Waiter {
         let (status, leads) = (self.status.clone(), self.host.watch_lead(self.term));
         let before = status.with(|it| (it.failures, it.last_error.clone()));
         let goes_on = running::goes_on();
         Arc::new(move |link| {
-            // A node that stops does not wait for a backup that has failed.
+            // Count the outage as a failure, so that a shutdown does not wait for this backup.
             status.archive(|log| log.has_backup_failed = !matches!(link, LinkState::Moving));
             status.with(|it| match link {
                 LinkState::Moving => {
@@ -134,7 +139,7 @@ impl BackupRunner {
         })
     }
 
-    /// Makes the entry of a backup whose upload begins.
+    /// Builds the catalogue record of a backup whose upload is about to begin.
     fn new_entry(
         &mut self,
         staged: &StagedBackup,
@@ -165,10 +170,11 @@ impl BackupRunner {
     }
 
     /// Renames the file that the upload would replace, unless the database descends from it.
-    /// Returns what the upload may replace.
+    /// Returns the file version that the upload is allowed to replace.
     fn set_foreign_backup_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
         let name = self.target.name().to_owned();
-        // Look before the check of ownership, so that any later change makes the upload fail.
+        // Look up the file before checking whose it is, so that any later change makes the upload
+        // fail.
         let found = self.target.find(&name)?;
         if found == Found::Absent {
             return Ok(Seen::Absent);
@@ -190,7 +196,7 @@ impl BackupRunner {
         let may_descend =
             !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
         match self.target.backend.set_aside(&name, &kept_as) {
-            // Commands that know only one name must go on working after a restore from them.
+            // Commands that support only one file name must keep working after a restore from them.
             Err(BackendError::Permanent(_)) if found == Found::Unknown && may_descend => {
                 return Ok(seen);
             }
@@ -212,8 +218,9 @@ impl BackupRunner {
         Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
     }
 
-    /// Whether the database descends from the file that a command prints. True if there is no such
-    /// command. A file without a label is read whole, so only for a leader's first upload.
+    /// Whether the database descends from the file that a command target prints. Also true if the
+    /// target has no such command. A file without a label must be downloaded in full, so it is
+    /// checked only for a leader's first upload.
     fn fetches_own(&self, name: &str, own: Option<&BackupRecord>) -> Result<bool, BackupError> {
         let Some(file) = self.target.fetch(name) else { return Ok(true) };
         if let Some(found) = label::read_label(file) {
@@ -263,8 +270,8 @@ impl BackupRunner {
         let time = stamp(taken_at);
         let mut name = format!("{time}_{plain}");
         let mut number = 1;
-        // A removed backup may have had that name, and a stale catalogue would take this one for
-        // it.
+        // If the clock was set back, a removed backup may have had this name, and a stale catalogue
+        // would mistake the new backup for it.
         let mut listed = catalogue.records.iter().chain(&catalogue.others);
         if self.plan.timestamp && listed.any(|backup| stamp(backup.taken_at) > time) {
             number = catalogue.sequence + 1;
@@ -296,7 +303,7 @@ impl BackupRunner {
 }
 
 impl TargetStatus {
-    /// Says why the running upload has been waiting for long.
+    /// Returns the error if the running upload has been waiting for a connection for a long time.
     pub(super) fn long_outage(&self) -> Option<String> {
         let is_long = |since| os::since(since) >= OUTAGE_TOLD_AFTER;
         self.with(|it| it.outage.is_some_and(is_long).then(|| it.last_error.clone()))?

@@ -1,7 +1,12 @@
-//! Computes the ancestry of a restored database: the states that it descends from.
+//! Computes the ancestry of a restored database: the states that it descends from, and the
+//! timelines (sequences of states) that it replaces.
 //!
-//! That is the state which is loaded, and never a later one of the same timeline. Whoever names a
-//! timeline also gives up those that diverged from it, so nobody is asked about them again.
+//! A restore stores the result in the new database's lineage, and every later backup carries it.
+//! `descent` uses it to rank the new cluster above the old ones.
+//!
+//! The *source* of the database is the state that is loaded, never a later state of the same
+//! timeline. A user who names a timeline also abandons the timelines that diverged from it, so that
+//! later restores do not ask about them again.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +18,11 @@ use super::location::TargetLocation;
 use crate::db::lineage::{Ancestor, Lineage, SOURCES_MAX, TermRange};
 use crate::util::stop::Stop;
 
-/// The timelines that a restored database names as given up. Each has named those before it.
+/// Maximum number of timelines that a restored database records as abandoned. Each of them has
+/// recorded its own predecessors.
 const HEADS_MAX: usize = 32;
 
-/// The `loaded` state as a source, then its own sources, and then its earlier term ranges.
+/// Returns, as sources, the `loaded` state, then its own sources, and then its earlier term ranges.
 fn sources(loaded: &StoredState) -> impl Iterator<Item = Ancestor> {
     let version = &loaded.data_version;
     let last = loaded.backup.index.max(version.changed.index);
@@ -25,7 +31,8 @@ fn sources(loaded: &StoredState) -> impl Iterator<Item = Ancestor> {
     (!version.cluster.is_empty()).then_some(own).into_iter().chain(earlier).take(SOURCES_MAX)
 }
 
-/// The ancestry of the state after an entry of a timeline.
+/// Reads the targets, and returns the ancestry of the state after `entry` of `timeline`. `is_named`
+/// means that the user chose this timeline explicitly.
 pub(crate) fn ancestry(
     locations: &[TargetLocation],
     timeline: &str,
@@ -42,7 +49,8 @@ pub(crate) fn ancestry(
     let Some(end) = own.clone().find(|state| state.is_log) else { return Lineage::default() };
     let mut loaded = StoredState { data_version: end.data_version.back_to(entry), ..end.clone() };
     loaded.backup.index = entry;
-    // A later load may have added ancestors. Each load is followed by a backup.
+    // A later load may have added ancestors to the end of the log. Each load is followed by a
+    // backup, so use the ancestors of the last backup up to `entry`.
     let backups = own.filter(|state| !state.is_log && state.backup.index <= entry);
     if let Some(base) = backups.max_by_key(|state| state.backup.index) {
         loaded.data_version.lineage.ancestors.clone_from(&base.data_version.lineage.ancestors);
@@ -52,7 +60,7 @@ pub(crate) fn ancestry(
     ancestry
 }
 
-/// The ancestry of the state `loaded`, which belongs to the timeline with this name.
+/// Returns the ancestry of the state `loaded`, which belongs to the timeline `name`.
 pub(super) fn of_state(
     states: &[StoredState],
     name: &str,
@@ -64,14 +72,16 @@ pub(super) fn of_state(
     if let Some(own) = TimelineStates::named(name, states) {
         timelines = given_up(states, &own, loaded, is_named);
         for timeline in &timelines {
-            // A restore may later read one target alone.
+            // Record the newest state at each target, because a later restore may read only one
+            // target.
             let mut targets = BTreeSet::new();
             heads.extend(timeline.0.iter().filter(|state| targets.insert(state.target)));
         }
         timelines.insert(0, own);
     }
     let ancestries: Vec<_> = heads.into_iter().map(StoredState::ancestry).collect();
-    // The last term range of a timeline stands for all of it, as long as a target has that state.
+    // The last term range of a timeline represents the whole timeline, as long as a target has that
+    // state.
     let last_ranges = ancestries.iter().filter_map(|all| all.first()).take(HEADS_MAX);
     let mut ancestors: Vec<Ancestor> = last_ranges.cloned().collect();
     for timeline in timelines.iter().take(HEADS_MAX) {
@@ -86,7 +96,7 @@ pub(super) fn of_state(
     ancestry
 }
 
-/// The other timelines whose place the restored database takes.
+/// Returns the other timelines that the restored database replaces.
 fn given_up<'s>(
     states: &'s [StoredState],
     own: &TimelineStates<'s>,
@@ -94,7 +104,8 @@ fn given_up<'s>(
     is_named: bool,
 ) -> Vec<TimelineStates<'s>> {
     let mut others = TimelineStates::all(states);
-    // The end of a skipped log is not known, and an earlier claim covers it.
+    // Leave out timelines whose log was skipped (see `closed`): their end is unknown, and an
+    // earlier claim covers it.
     others.retain(|other| {
         other.head() != own.head() && !other.0.iter().all(|it| it.has_skipped_log())
     });
@@ -110,7 +121,8 @@ fn given_up<'s>(
         return others;
     }
     let is_newest = matches!(&descent::top_ranked(states)[..], [only] if only.head() == own.head());
-    // Otherwise `loaded` keeps what it has given up itself, through its ancestors.
+    // Otherwise the database only inherits, through the ancestors of `loaded`, the timelines that
+    // `loaded` had already abandoned.
     let has_all = loaded.data_version.changed >= own.head().data_version.changed;
     if is_newest && has_all { others } else { Vec::new() }
 }

@@ -1,6 +1,9 @@
-//! Opens the archives at all targets, and reads what the planner needs to choose among them.
+//! The first step of a point-in-time restore: opens the archives at all targets and chooses one.
 //!
-//! The decision itself is in `planner`. This file also words its warnings and refusals.
+//! An *archive* is the backups and the Raft log of one timeline (one cluster's sequence of entries)
+//! at one target. The choice is made by `planner`, which does no I/O. This file reads what the
+//! planner needs, and turns its warnings and refusals into messages. If the chosen archive fails
+//! later, `rebuild_with_fallbacks` tries the same state at another target.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,24 +25,26 @@ use super::store::ArchiveError;
 use super::takeover::ParentArchive;
 use crate::util::stop::Stop;
 
-/// Receives a warning about a target that is passed over or chosen.
+/// Receives warnings about targets that are skipped or chosen.
 pub(crate) type WarningSink<'a> = &'a mut dyn FnMut(String);
 
-/// The timelines of each target. There is at least one.
+/// The open archives of all targets. There is at least one.
 pub(crate) struct ArchiveSet {
     locations: Vec<TargetLocation>,
-    /// For each location. A target that does not answer has none.
+    /// The archives of each location. The list is empty for a target that does not respond.
     targets: Vec<Vec<Archive>>,
     options: TimelineOptions,
-    /// Whether the running cluster has named its timelines.
+    /// Whether the running cluster has specified which timelines it writes.
     is_named_by_cluster: bool,
     stop: Stop,
 }
 
-/// The planner's input, and the open archives that its ids stand for.
+/// The planner's input, and the open archives to which its ids refer.
 struct ReadArchives<'a> {
     input: PlanInput<'a>,
     archives: Vec<&'a Archive>,
+    /// By archive id, the timeline from before a takeover (a manual failover), if it has the wanted
+    /// entry.
     parents: BTreeMap<usize, ParentArchive>,
 }
 
@@ -64,7 +69,7 @@ impl ArchiveSet {
             targets.push(archives);
         }
         let fatal = if targets.iter().all(Vec::is_empty) { failures.pop() } else { None };
-        // A named timeline is at one target only, so the others are expected to fail.
+        // A named timeline exists at only one target, so the other targets are expected to fail.
         if options.timeline.is_none() || fatal.is_some() {
             for (label, why) in failures {
                 warn(format!("target {label} is left out, and may have a later state: {why}"));
@@ -86,8 +91,8 @@ impl ArchiveSet {
         self.targets.iter().flatten()
     }
 
-    /// Keeps the timelines that the running cluster names. If there is none, it keeps all and
-    /// returns false.
+    /// Keeps only the timelines that the running cluster writes, as selected by `is_wanted`. If
+    /// none matches, keeps all and returns false.
     pub(crate) fn prefer(&mut self, is_wanted: impl Fn(&Archive) -> bool) -> bool {
         let has_one = self.timelines().any(&is_wanted);
         if has_one {
@@ -97,7 +102,7 @@ impl ArchiveSet {
         has_one
     }
 
-    /// Reads the backups of the targets too.
+    /// Reads the backups at the targets in addition to the archives.
     fn contents(&self) -> (Vec<BackupListing>, TargetContents) {
         let open = |(location, all): (&TargetLocation, &Vec<Archive>)| {
             Some((BackupListing::of(location, &self.stop).ok()?, all.clone()))
@@ -123,7 +128,7 @@ impl ArchiveSet {
             && self.named_by() == NamedBy::Nobody
             && !contents.states.is_empty()
         {
-            // These also have the backups that a stale index lacks.
+            // These archives also include the backups that are missing from a stale index.
             self.targets = contents.archives;
         }
         let read = self.read_archives(moment, &contents.states);
@@ -144,7 +149,8 @@ impl ArchiveSet {
         }
     }
 
-    /// The catalogues show backups that are later than a log, and which timelines are drills.
+    /// Whether the planner needs the catalogues (the lists of backups). They reveal backups that
+    /// are later than a log, and which timelines belong to restore drills.
     fn needs_catalogues(&self, moment: Moment) -> bool {
         match self.named_by() {
             NamedBy::Cluster => false,
@@ -180,7 +186,8 @@ impl ArchiveSet {
         }
         let (named_by, takes_any) = (self.named_by(), self.options.takes_any);
         let input = PlanInput { moment, named_by, takes_any, states, archives: facts };
-        // A search downloads all the log since a backup, which is too much for every old timeline.
+        // Search only the shortlisted logs, because a search downloads the whole log since a
+        // backup.
         let shortlist = planner::shortlist(&input).unwrap_or_default();
         let ids: Vec<usize> = shortlist.iter().map(|archive| archive.id).collect();
         let mut read = ReadArchives { input, archives, parents: BTreeMap::new() };
@@ -236,7 +243,7 @@ impl ReadArchives<'_> {
         }
     }
 
-    /// Prints the warnings of a plan, and returns its source with the fallbacks attached.
+    /// Reports the warnings of a plan, and returns its source archive with the fallbacks attached.
     fn into_source(self, plan: RestorePlan, warn: WarningSink<'_>) -> Archive {
         for warning in plan.warnings {
             warn(match warning {
@@ -291,7 +298,8 @@ impl ReadArchives<'_> {
         }
     }
 
-    /// Lists the timelines, and says `why` the user must choose one.
+    /// Builds an error that lists the timelines and gives the `reason` why the user must choose
+    /// one.
     fn ask_to_choose(&self, ids: &[usize], why: &str) -> FetchError {
         let mut lines = String::new();
         for &id in ids {
@@ -309,17 +317,17 @@ impl ReadArchives<'_> {
 }
 
 impl Archive {
-    /// How messages name its target.
+    /// The name of the archive's target in messages.
     pub(crate) fn target_name(&self) -> String {
         self.store.describe()
     }
 
-    /// Says which of several targets this is from. Empty if there is only one.
+    /// Returns " at TARGET" for messages, or an empty string if there is only one target.
     pub(crate) fn at_target(&self) -> String {
         if self.has_other_targets { format!(" at {}", self.target_name()) } else { String::new() }
     }
 
-    /// Whether it has an intact state that is later than `point`.
+    /// Whether the archive has an intact state that is later than `point`.
     fn is_intact_beyond(&self, point: Point) -> bool {
         self.first().time > point.time
             || self.search(Moment::At(point.time)).is_ok_and(|(_, is_end)| !is_end)
@@ -334,8 +342,8 @@ impl Archive {
         self.index.cluster()
     }
 
-    /// Like [`Self::build`], but turns to another target that has the same state if this one
-    /// fails.
+    /// Like [`Self::build`], but if this archive fails, tries the other targets that have the same
+    /// state.
     pub(crate) fn rebuild_with_fallbacks(
         &self,
         point: Point,

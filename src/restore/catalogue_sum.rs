@@ -1,12 +1,15 @@
-//! The checksum of the catalogue at a target.
+//! The checksum of the catalogue (the JSON list of backups at a target).
 //!
-//! A changed digit leaves valid JSON, and could make an old backup pass for the newest. The sum is
-//! the file's first key, and covers all bytes behind its line. Older releases ignore and drop it.
+//! A changed digit leaves the JSON valid, and could make an old backup appear to be the newest. A
+//! CRC-32C is therefore stored as the file's first key, and covers all bytes after its line. Older
+//! releases ignore the key and drop it when they rewrite the file, so a catalogue without it is
+//! accepted.
 
 use super::catalogue::{Catalogue, CatalogueError};
 
 const KEY: &str = "{\n  \"crc32c\": ";
 
+/// The start of the file up to and including the checksum of `rest`.
 fn head(rest: &[u8]) -> String {
     format!("{KEY}\"{:08x}\",", crc32c::crc32c(rest))
 }
@@ -17,7 +20,8 @@ impl Catalogue {
         [head(rest).as_bytes(), rest].concat()
     }
 
-    /// Like [`Self::parse`], for a reader that can do without a catalogue.
+    /// Like [`Self::parse`], but also verifies the checksum. It is meant for readers that can work
+    /// without a catalogue.
     pub(super) fn parse_summed(bytes: &[u8]) -> Result<Self, CatalogueError> {
         if bytes.starts_with(KEY.as_bytes())
             && let Some((found, rest)) = bytes.split_at_checked(head(&[]).len())

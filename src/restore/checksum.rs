@@ -1,7 +1,10 @@
-//! Finds the checksum of a backup that is not read in the way that it was written.
+//! Finds the recorded checksum of a backup that is restored through a different route than it was
+//! written.
 //!
-//! The client records it in a sidecar, and a leader in the catalogue. But a target may hold a
-//! backup of the client, and the client may be given one file of a target.
+//! The client records a checksum in a *sidecar* (a JSON file that accompanies the backup), while a
+//! leader records it in the target's *catalogue* (the list of its backups). However, a target may
+//! hold a backup that the client made, and the client may be given a single file out of a target's
+//! directory. This file does the lookup for those two cases.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,17 +19,18 @@ use crate::os::fs::{self, File};
 use crate::util::stop::Stop;
 use crate::util::streams;
 
-/// Far more than any sidecar has. A file of that name may also be a large one of the user.
+/// Limit on the bytes that are read from a sidecar. It is far more than any sidecar has, but a
+/// large file of the user may have the same name.
 pub(super) const SIDECAR_BYTES_MAX: u64 = 64 << 10;
 
 /// The SHA-256 that a backup had when it was stored.
 pub(crate) struct RecordedChecksum {
     pub(super) sha256: String,
-    /// How messages name the file that has recorded it.
+    /// The name, for messages, of the file that recorded the checksum.
     pub(crate) place: String,
 }
 
-/// The fields that tell a sidecar from other JSON.
+/// The fields by which a sidecar is distinguished from other JSON.
 #[derive(Deserialize)]
 struct SidecarFields {
     sha256: String,
@@ -39,7 +43,7 @@ impl SidecarFields {
     fn read(backend: &dyn StorageBackend, backup: &str, name: &str) -> Option<Self> {
         match backend.get(name).and_then(|file| Ok(streams::start(file, SIDECAR_BYTES_MAX)?)) {
             Ok(text) => return serde_json::from_slice(&text).ok(),
-            // The keys may allow reading only the backup.
+            // The credentials may only allow reading the backup.
             Err(BackendError::Missing(_) | BackendError::Denied(_)) => {}
             Err(why) => log::warn!("{backup} is not compared with {}: {why}", backend.locate(name)),
         }
@@ -56,7 +60,7 @@ impl RecordedChecksum {
     pub(super) fn in_sidecar(backend: &dyn StorageBackend, backup: &str) -> Option<Self> {
         let visible = format!("{backup}.json");
         match backend.kind() {
-            // A command may give the backup itself for every name, and may work only once.
+            // A command may return the backup itself for every name, and may work only once.
             BackendKind::Command => None,
             BackendKind::Folder => Self::in_directory(backend, backup, &visible),
             BackendKind::Bucket => SidecarFields::read(backend, backup, &visible)
@@ -64,7 +68,9 @@ impl RecordedChecksum {
         }
     }
 
-    /// Returns `None` for a backup that was edited after it was taken, such as a prepared seed.
+    /// Looks for the sidecar as the file `visible`, as an extended attribute, and as a hidden file.
+    /// Also returns `None` for a backup that was edited after it was taken, such as a prepared seed
+    /// database.
     fn in_directory(backend: &dyn StorageBackend, backup: &str, visible: &str) -> Option<Self> {
         let path = PathBuf::from(backend.locate(backup));
         let in_file = |name: &str| {
@@ -86,10 +92,10 @@ impl RecordedChecksum {
         Some(recorded)
     }
 
-    /// Looks a local file up in the catalogue of its folder, if there is one.
+    /// Looks up a local file in the catalogue in the same directory, if there is one.
     pub(crate) fn in_catalogue_beside(backup: &Path) -> Option<Self> {
         let name = backup.file_name()?.to_str()?;
-        // A time and a number may stand before the configured name.
+        // A timestamp and a number may precede the configured name.
         let endings = name.match_indices('_').map(|(at, _)| &name[at + 1..]);
         std::iter::once(name).chain(endings).find_map(|configured| {
             let path = backup.with_file_name(format!("{configured}{CATALOGUE}"));

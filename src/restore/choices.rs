@@ -1,4 +1,9 @@
-//! Describes diverged timelines, so that a user can choose among them.
+//! Builds the message that asks the user to choose among diverged timelines.
+//!
+//! A *timeline* is a series of states of one cluster. Timelines have *diverged* if none descends
+//! from all the others, for example when a restored cluster and its original both continue to
+//! write. A restore cannot choose then, so the message lists each timeline with its last write, its
+//! size and the command that restores it.
 
 use std::fmt::Write as _;
 
@@ -15,16 +20,18 @@ use crate::db::database_bytes_after;
 pub(crate) struct TimelineOptions {
     /// The timeline that the user has named.
     pub(crate) timeline: Option<String>,
-    /// The user has named a timeline that this one continues, and so gives up no other now.
+    /// Set if the user named an earlier timeline that this one continues. That choice was made
+    /// before, so it abandons no further timelines now.
     pub(crate) is_old_choice: bool,
-    /// The user's command, for the lines of a question.
+    /// The user's command line, from which the suggested commands are built.
     pub(crate) command: String,
-    /// Of diverged timelines, takes the one that was stored last. For callers that restore nothing.
+    /// If timelines have diverged, use the one that was stored last. For callers that restore
+    /// nothing.
     pub(crate) takes_any: bool,
 }
 
 impl TimelineOptions {
-    /// Whether the restore claims the place of all other timelines.
+    /// Whether the restore declares all other timelines abandoned.
     pub(crate) fn gives_up_others(&self) -> bool {
         self.timeline.is_some() && !self.is_old_choice
     }
@@ -52,7 +59,8 @@ pub(super) fn diverged_error(
     FetchError::Diverged(text)
 }
 
-/// Its last write, and its size after that. The figures of an older backup would mislead.
+/// Describes the timeline's last write, and the size of the database after it. Figures from an
+/// older backup are left out, because they would mislead.
 pub(super) fn describe_end(timeline: &TimelineStates<'_>, archives: &[&Archive]) -> String {
     let head = timeline.head();
     let (changed, mut time) =
@@ -79,7 +87,8 @@ pub(super) fn describe_end(timeline: &TimelineStates<'_>, archives: &[&Archive])
 }
 
 impl Archive {
-    /// The time of an entry, and the bytes of the database after it if the entry tells them.
+    /// Returns the time of an entry, and the size of the database after it if the entry records
+    /// that.
     fn describe_write(&self, index: u64) -> Option<(i64, Option<u64>)> {
         let entries = self.after(index.checked_sub(1)?).ok()?.next().ok()??.ok()?;
         let entry = entries.first()?;
@@ -92,7 +101,8 @@ impl Archive {
         Some((stamp.unix_milliseconds, bytes))
     }
 
-    /// Reads only the start of the body.
+    /// Reads the size of the database from the start of an entry's detached body, without
+    /// downloading the rest.
     fn bytes_by_body(&self, index: u64) -> Option<u64> {
         let stored = self.store.open(&self.store.body_path(self.timeline(), index)).ok()??;
         let packed = self.store.keys.identities.open(stored).ok()?;

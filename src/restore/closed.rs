@@ -1,8 +1,12 @@
-//! Finds the logs that a search for the newest state need not read.
+//! Finds the old logs that a search for the newest state does not need to read.
 //!
-//! A box without a lasting disk leaves a timeline at each boot, and each would cost requests. So a
-//! claim that covers a whole log notes a digest of the names of its files. While a listing gives
-//! the same digest, that log is *closed*: it has no write beyond the claim.
+//! A host without a persistent disk restores at each boot, and so leaves one more timeline at the
+//! target each time. Reading all of their logs would cost more and more requests.
+//!
+//! A restore records a *claim*: that its database replaces another timeline up to some entry. If
+//! the claim covers a whole log, the restore also records a *note* with a digest of the names of
+//! that log's files. As long as a listing of the target gives the same digest, the log is *closed*:
+//! it has no write beyond the claim, and can be skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +20,16 @@ use super::location::TargetLocation;
 use crate::db::lineage::Ancestor;
 use crate::util::stop::Stop;
 
-/// The logs that one claim closes. A boot closes one for each target, and a lineage is short.
+/// Maximum number of logs that one claim closes. A boot closes one for each target, and the lineage
+/// that stores the notes has a limited length.
 const CLOSED_MAX: usize = 8;
 
-/// The last file of each run at a target.
+/// The number of the last file of each run (one leader's series of log files) at a target.
 pub(super) struct LogEnds(BTreeMap<String, u32>);
 
 impl LogEnds {
-    /// It comes before the logs are read, so that a file which arrives meanwhile changes the digest.
+    /// Lists the target. Call this before reading the logs, so that a file that arrives in between
+    /// changes the digest.
     pub(super) fn list(location: &TargetLocation, stop: &Stop) -> Option<Self> {
         if location.lacks_log {
             return None;
@@ -39,7 +45,8 @@ impl LogEnds {
         digest.finalize().iter().take(5).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
 
-    /// The closed timelines, by the notes in a catalogue.
+    /// Returns the names of the closed timelines, according to the notes in the catalogue of
+    /// backups.
     pub(super) fn closed(&self, catalogue: &Catalogue) -> BTreeSet<String> {
         let unchanged =
             noted(catalogue).into_iter().filter(|(name, digest)| self.digest(name) == *digest);
@@ -47,13 +54,14 @@ impl LogEnds {
     }
 }
 
+/// Returns the timeline and the digest of each note in the catalogue.
 fn noted(catalogue: &Catalogue) -> BTreeSet<(&str, u64)> {
     let backups = catalogue.taken().chain(catalogue.taken_by_others());
     let all = backups.flat_map(|it| it.claims.ancestors.iter().chain(&it.lineage.ancestors));
     all.filter_map(Ancestor::as_log_end).collect()
 }
 
-/// The closed timelines of a target. It makes no request unless the catalogue has notes.
+/// Returns the closed timelines of a target. Makes no request unless the catalogue has notes.
 pub(crate) fn closed_logs(
     location: &TargetLocation,
     catalogue: &Catalogue,
@@ -66,7 +74,8 @@ pub(crate) fn closed_logs(
 }
 
 impl TargetContents {
-    /// The notes that close the logs which `claims` cover. `listed` has an item for each target.
+    /// Returns the notes that close the logs which `claims` cover. `listed` has one item for each
+    /// target.
     pub(super) fn closing_notes(
         &self,
         claims: &[Ancestor],
@@ -84,12 +93,12 @@ impl TargetContents {
 
     fn closing_note(&self, end: &StoredState, listed: &LogEnds) -> Option<Ancestor> {
         let index = &self.archive_of(end)?.index;
-        // Up to 0.3.0, the name of a run did not tell its timeline.
+        // Up to release 0.3.0, the name of a run did not identify its timeline.
         let is_listed = index.runs.last().is_none_or(|run| index.has_named(&run.name));
         is_listed.then(|| Ancestor::log_end(&index.timeline, listed.digest(&index.timeline)))
     }
 
-    /// Whether the skipped logs cannot change which timeline is the newest.
+    /// Whether the newest timeline is certain, so that the skipped logs cannot change the result.
     pub(super) fn is_decided(&self) -> bool {
         let present = self.states.iter().filter(|state| !state.is_missing);
         let notes = present.flat_map(StoredState::ancestors).filter_map(Ancestor::as_log_end);

@@ -1,4 +1,10 @@
-//! Reads what the targets hold.
+//! Collects all restorable states at a set of targets, as the input for `descent`, which ranks
+//! them.
+//!
+//! A *state* is a backup, or the end of an archive (the archived Raft log of one timeline). Backups
+//! come from the catalogue, the archives' indexes and a listing of the files. A target whose
+//! catalogue cannot be read is recorded as a failure, so that the caller can decide whether to
+//! continue with the other targets.
 
 use super::catalogue::Catalogue;
 use super::choices::{TimelineOptions, diverged_error};
@@ -11,18 +17,20 @@ use super::store::ArchiveError;
 use crate::db::verdict::DataVersion;
 use crate::util::stop::Stop;
 
-/// The states at some targets.
+/// The states at a set of targets.
 #[derive(Default)]
 pub(crate) struct TargetContents {
     pub(crate) states: Vec<StoredState>,
-    /// The timelines of each target.
+    /// The open archives of each target.
     pub(super) archives: Vec<Vec<Archive>>,
-    /// The targets whose catalogue cannot be read. Their backups are left out.
+    /// The position and the error of each target whose catalogue cannot be read. Its backups are
+    /// left out.
     pub(super) failures: Vec<(usize, FetchError)>,
 }
 
 impl TargetContents {
-    /// `opened` has the timelines of each target, if the caller has opened them.
+    /// Reads all targets. `opened` holds the archives of each target, if the caller has already
+    /// opened them.
     pub(super) fn read(
         listings: &mut [BackupListing],
         mut opened: Vec<Vec<Archive>>,
@@ -49,7 +57,8 @@ impl TargetContents {
                 backups = listing.backups(target, (&catalogue, &archives), has_others);
             }
             for archive in &mut archives {
-                // Without these, the log leads to the same states or refuses.
+                // An error is ignored, because without these backups the log leads to the same
+                // states or fails.
                 let entries = backups.iter().map(|it| &it.backup);
                 add_later_backups(&mut archive.index, entries, &archive.store).ok();
                 let mut own = backups.iter().filter(|it| it.timeline() == Some(archive.timeline()));
@@ -73,14 +82,14 @@ impl TargetContents {
         contents
     }
 
-    /// Like [`Self::with_logs`], without the targets that cannot be opened.
+    /// Like [`Self::with_logs`], but skips the targets that cannot be opened.
     pub(super) fn at(locations: &[TargetLocation], stop: &Stop) -> Self {
         let listings =
             locations.iter().filter_map(|location| BackupListing::of(location, stop).ok());
         Self::with_logs(&mut listings.collect::<Vec<_>>(), stop)
     }
 
-    /// The archive that has this `end`.
+    /// Returns the archive whose last state is `end`.
     pub(super) fn archive_of(&self, end: &StoredState) -> Option<&Archive> {
         self.archives.get(end.target)?.iter().find(|it| it.timeline() == end.backup.name)
     }
@@ -97,7 +106,8 @@ impl TargetContents {
         Self::read(listings, opened, stop)
     }
 
-    /// The timeline that the user means; `None` if there is no state.
+    /// Returns the named timeline, or else the newest one; `None` if there is none. Fails if
+    /// timelines have diverged and the user must choose.
     pub(super) fn choose(
         &self,
         options: &TimelineOptions,
@@ -111,7 +121,7 @@ impl TargetContents {
     }
 }
 
-/// Whether the timeline may have a change that the state `own` lacks.
+/// Whether the timeline may have a change that is missing from the state `current`.
 pub(crate) fn may_be_ahead_of(
     location: &TargetLocation,
     timeline: &str,
@@ -120,7 +130,7 @@ pub(crate) fn may_be_ahead_of(
 ) -> bool {
     let outruns = |archive: &Archive| {
         let (end, files) = (archive.end(0), archive.index.file_count());
-        // Without the key, only the beginnings of terms are known.
+        // Without the decryption key, only the first change of each term is known.
         let is_hidden = files > 0 && archive.store.entries(&archive.index, files - 1).is_err();
         is_hidden || !own.continues(&end.data_version, true)
     };

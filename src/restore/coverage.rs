@@ -1,4 +1,9 @@
-//! Finds what an archive covers: its backups, its end, and the spans that can be restored.
+//! Determines what an archive (the backups and the Raft log of one timeline) can restore.
+//!
+//! It yields the archive's backups and its newest state, which `descent` ranks against other
+//! timelines, and the restorable spans of time that `quorlite backups` lists. All of this must work
+//! with missing files and without the decryption key, so it reads as little of the log as possible
+//! and marks what is uncertain.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +21,7 @@ use crate::raft::EntryId;
 use crate::storage;
 
 impl Archive {
-    /// Its backups, as far as the index describes them.
+    /// The archive's backups, with as much detail as the index has.
     pub(super) fn backups(&self) -> impl Iterator<Item = BackupRecord> {
         self.index.bases.iter().map(|base| {
             let (applied, EntryId { term, index }) =
@@ -40,7 +45,8 @@ impl Archive {
         })
     }
 
-    /// The newest state, as far as it can be read.
+    /// The newest state, as far as the log can be read. `target` is the position of the archive's
+    /// target.
     pub(super) fn end(&self, target: usize) -> StoredState {
         let backup = self.backups().last().expect("an open archive has a backup");
         let (lineage, backed_up) = (&self.index.lineage, backup.index);
@@ -49,7 +55,7 @@ impl Archive {
         let (mut end, mut may_be_later) = (None, false);
         for position in (0..self.index.file_count()).rev() {
             let Ok(Ok(entries)) = self.store.entries(&self.index, position) else {
-                // Whatever the file holds, the cluster must not pass for an empty one.
+                // The unreadable file may hold writes, so the cluster must not appear to be empty.
                 changed.index = changed.index.max(1);
                 let summary = self.store.summary(&self.index, position);
                 may_be_later |= !matches!(&summary, Ok(Ok(file)) if file.last <= backed_up);
@@ -84,11 +90,12 @@ impl Archive {
         StoredState { data_version, is_log: true, may_be_later, ..StoredState::of(target, backup) }
     }
 
-    /// Adds the terms that the index lacks to its lineage. A leader records a term after it has
-    /// stored the term's first change, and may die in between. Without its id, that term would pass
-    /// for the same term of a cluster that was set back.
+    /// Returns the index's lineage, extended by the terms that only the log has. A leader records a
+    /// term in the index after it has stored the term's first change, and may crash in between.
+    /// Without its random id, that term could be mistaken for the same term of a cluster whose data
+    /// was rolled back.
     ///
-    /// Returns `None` if nothing is lacking, or if the log behind `backup` cannot tell.
+    /// Returns `None` if no term is missing, or if the log after `backup` cannot supply them.
     fn lineage_from_log(&self, changed: EntryId, backup: &BackupRecord) -> Option<Lineage> {
         let mut lineage = self.index.lineage.clone();
         let mut before = backup.data_version().changed;
@@ -118,12 +125,13 @@ impl Archive {
             }
             before = before.max(id);
         }
-        // Only the index can say which release has begun the cluster.
+        // Only the index records whether an older release created the cluster.
         Some(Lineage { is_kept_from_start: self.index.lineage.is_kept_from_start, ..lineage })
     }
 
-    /// The spans in which every moment can be restored, the oldest first. It reads little of the
-    /// log, so it knows of damaged files only from the daily check.
+    /// Returns the first and last state of each span in which every point in time can be restored,
+    /// oldest first. It reads little of the log, so it only knows of the damaged files that the
+    /// daily check has recorded.
     pub(super) fn spans(
         &self,
         end: Point,
@@ -147,12 +155,12 @@ impl Archive {
         Ok(spans)
     }
 
-    /// The entries of the files that the target does not show.
+    /// Returns the ranges of entries in the log files that the target's listing does not show.
     fn lost_entries(&self) -> Result<Vec<RangeInclusive<u64>>, ArchiveError> {
         let (Self { store, index, .. }, mut holes) = (self, Vec::new());
         let lost = store.unlisted_files(index)?;
         for series in lost.chunk_by(|one, next| one + 1 == *next) {
-            // The leader may have merged the pieces since the index was read.
+            // The leader may have merged these small files since the index was read.
             if !matches!(store.entries(index, series[0]), Ok(Err(_))) {
                 continue;
             }
@@ -167,7 +175,8 @@ impl Archive {
         Ok(holes)
     }
 
-    /// The state after an entry that is not before `base`. Without a key, it has the time of that.
+    /// The state after `entry`, which is not before `base`. If the entry cannot be decrypted, the
+    /// time of `base` is used.
     fn point_at(&self, entry: u64, base: &BaseBackup) -> Point {
         let entries = || self.after(entry - 1).ok()?.next().ok()??.ok();
         let time =
@@ -176,7 +185,7 @@ impl Archive {
     }
 }
 
-/// The id and the seed of an entry that changes data.
+/// Returns the id and the random seed of an entry, if it changes data.
 fn change_of(entry: &storage::Entry) -> Option<(EntryId, u64)> {
     let command = Command::decode(entry.command()?).ok()?;
     let is_change = match command.work {

@@ -1,4 +1,9 @@
-//! Decrypts and unpacks a stored backup into a file, and compares its checksum.
+//! Turns one stored backup into a local database file: decrypts and decompresses the stream, and
+//! compares its SHA-256 with the recorded one.
+//!
+//! Every restore uses this. Each failure is classified by an `UnusableCause`, because the caller's
+//! reaction depends on it: a damaged backup lets it try an older one, but a missing key or a full
+//! local disk does not.
 
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
@@ -22,7 +27,7 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 
 const COPY_BYTES: usize = 256 << 10;
 
-/// Why a backup is not restored.
+/// The reason why a backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 pub(crate) struct UnusableBackup {
@@ -32,17 +37,20 @@ pub(crate) struct UnusableBackup {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnusableCause {
+    /// The transfer failed. The backup may be intact.
     Reading,
+    /// The backup is damaged, or is not a database.
     Content,
-    /// The backup may be intact, but no identity opens it.
+    /// The backup may be intact, but none of the secret keys decrypts it.
     Key,
-    /// It is encrypted in a way that no key of ours can open.
+    /// The backup is encrypted in a way that Quorlite does not support, such as with a passphrase.
     Foreign,
+    /// The local disk is full or has failed.
     Node,
 }
 
 impl UnusableBackup {
-    /// The error about the backup that messages call `name`.
+    /// Converts this into an error about the backup that messages call `name`.
     pub(crate) fn at(self, name: &str) -> ArchiveError {
         let text = format!("the backup {name}: {self}");
         match self.cause {
@@ -55,7 +63,7 @@ impl UnusableBackup {
     }
 }
 
-/// Decrypts and unpacks a stored backup into `path`, and compares its SHA-256.
+/// Decrypts and decompresses a stored backup into `path`, and compares its SHA-256 with `recorded`.
 pub(crate) fn download(
     stream: BoxedReader,
     path: &Path,
@@ -67,7 +75,8 @@ pub(crate) fn download(
     counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),
-        // A changed bit in the header looks like another key. The checksum tells them apart.
+        // A flipped bit in the header looks like a different key. Only the checksum distinguishes
+        // the two.
         Err(why @ DecryptionError::WrongIdentity) if recorded.is_some() => Err(why),
         Err(why) => return Err(why.into()),
     };
@@ -111,7 +120,7 @@ fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup>
         let why = format!("it is no SQLite database{detail}");
         return Err(UnusableBackup { why, cause: UnusableCause::Content });
     }
-    // It may become the user's file, so the umask decides its mode.
+    // This may become the user's file, so the umask decides its mode.
     let plain = File::create(path).map_err(failed)?;
     let mut file = CheckedFile::rewrite(path).map_err(|error| own(error.to_string()))?;
     let mut buffer = vec![0; COPY_BYTES];

@@ -1,7 +1,9 @@
-//! Keeps what one command has downloaded, so that it fetches no file twice.
+//! Caches the files that one command downloads from backup targets, so that no file is fetched
+//! twice. A restore reads the same log files first to find an entry and then to replay them.
 //!
-//! The bytes stay as the target has them, encrypted or not, in one file without a name. A lack of
-//! room ends the caching, and never the command.
+//! The bytes are stored exactly as the target has them, encrypted or not, in one unlinked temporary
+//! file. Concurrent downloads interleave in that file, so each is recorded as a list of ranges.
+//! Running out of space ends the caching, but never fails the command.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -16,18 +18,19 @@ use crate::os;
 use crate::os::fs::{self, File};
 use crate::util::streams;
 
-/// The cache takes this part of the free space at most. The rest is for the databases.
+/// The cache uses at most the free space divided by this number. The rest is left for the
+/// databases.
 const SHARE_OF_DISK: u64 = 8;
 
-/// Requests that run at once while reading ahead. A month of log has thousands of small files, so
-/// the round trips would take far longer than the transfer.
+/// Number of concurrent requests while reading ahead. A month of log has thousands of small files,
+/// so sequential round trips would take far longer than the transfer.
 const REQUESTS_AT_ONCE: usize = 8;
 
-/// The downloads from one target. Clones share them. The default keeps nothing.
+/// The cached downloads from one target. Clones share the cache. The default caches nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Downloads {
     cache: Option<Arc<DownloadCache>>,
-    /// Tells apart targets whose files have the same names.
+    /// A prefix for the keys, which separates targets whose files have the same names.
     target: String,
 }
 
@@ -36,22 +39,22 @@ struct DownloadCache {
     bytes: AtomicU64,
     bytes_max: u64,
     is_full: AtomicBool,
-    /// Where the parts of each complete download are.
+    /// For each complete download, the ranges of `file` that hold its bytes.
     parts: Mutex<BTreeMap<String, Vec<Range<u64>>>>,
 }
 
 impl Downloads {
-    /// Keeps downloads on the disk of `folder`, if that can be written.
+    /// Creates a cache on the disk of `dir`. If that directory is not writable, nothing is cached.
     pub(crate) fn new(folder: &Path) -> Self {
         Self { cache: DownloadCache::create(folder).ok().map(Arc::new), target: String::new() }
     }
 
-    /// A part of the cache with names of its own.
+    /// Returns a view of the same cache with a separate namespace.
     pub(crate) fn scoped(&self, name: &str) -> Self {
         Self { cache: self.cache.clone(), target: format!("{}\n{name}", self.target) }
     }
 
-    /// Like [`StorageBackend::get`]. A file is kept once it has been read to its end.
+    /// Like [`StorageBackend::get`]. A file is cached once it has been read to its end.
     pub(super) fn get(
         &self,
         backend: &dyn StorageBackend,
@@ -77,7 +80,8 @@ impl Downloads {
         fetch: &dyn Fn() -> Result<BoxedReader, BackendError>,
     ) -> Result<BoxedReader, BackendError> {
         let Some(cache) = self.cache.clone() else { return fetch() };
-        // A list changes while a command runs, and only a bucket can tell whether it has.
+        // A list, such as the catalogue or an index, can change while a command runs, and only a
+        // bucket can report its version. A version of `None` bypasses the cache.
         let version = match (backend.kind(), versions::list_name(backend, name)) {
             (BackendKind::Folder, _) | (BackendKind::Command, Some(_)) => None,
             (BackendKind::Bucket | BackendKind::Command, None) => Some(String::new()),
@@ -99,7 +103,8 @@ impl Downloads {
         format!("{}\n{name}\n{version}", self.target)
     }
 
-    /// Fetches files from a bucket side by side. It ends at an error, which their reader reports.
+    /// Fetches files from a bucket into the cache concurrently. Errors are ignored here, because
+    /// the later read of that file reports them.
     pub(super) fn read_ahead(&self, backend: &Arc<dyn StorageBackend>, mut names: Vec<String>) {
         let (Some(cache), BackendKind::Bucket) = (&self.cache, backend.kind()) else { return };
         names.retain(|name| !os::lock(&cache.parts).contains_key(&self.key(name, "")));
@@ -145,7 +150,8 @@ impl DownloadCache {
     fn recorder(self: Arc<Self>, key: String, mut source: BoxedReader) -> BoxedReader {
         let mut recorded = Some(Vec::new());
         Box::new(streams::FnReader(move |buffer: &mut [u8]| {
-            // After an error, the end of the stream is not the end of the file.
+            // Take `recorded` first, so that an error discards it: after an error, the end of the
+            // stream is not the end of the file.
             let parts = recorded.take();
             let count = source.read(buffer)?;
             match parts {
@@ -159,13 +165,13 @@ impl DownloadCache {
         }))
     }
 
-    /// Adds bytes to the `parts` of a download, unless there is no room.
+    /// Appends bytes to a download and returns its new `parts`, or `None` if the cache is full.
     fn append(&self, mut parts: Vec<Range<u64>>, bytes: &[u8]) -> Option<Vec<Range<u64>>> {
         let start = self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         let end = start + bytes.len() as u64;
         if end > self.bytes_max || self.file.write_all_at(bytes, start).is_err() {
             self.is_full.store(true, Ordering::Relaxed);
-            // A backup that does not fit gives its room back. Nothing is written behind it.
+            // Release the space of a backup that does not fit. Nothing has been written after it.
             if let [only] = &parts[..]
                 && only.end == start
                 && end > self.bytes_max

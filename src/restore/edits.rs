@@ -1,9 +1,12 @@
-//! Tells a backup that was edited on purpose from one that a disk has damaged.
+//! Distinguishes a backup that was edited on purpose from one that a disk has damaged.
 //!
-//! Both differ from the checksum in their sidecar, but only an edit changes the file's modification
-//! time. The sidecar records that time. A plain `cp` changes it too, so a sidecar file is given the
-//! same time as its backup: if the sidecar has lost it, the times prove nothing, and a difference
-//! counts as damage.
+//! Both differ from the checksum in their sidecar (the metadata that the client stores with a
+//! backup), but only an edit changes the file's modification time. The sidecar therefore records
+//! that time.
+//!
+//! A plain `cp` changes the time too. To detect that, a sidecar file is given the same modification
+//! time as its backup. If the sidecar no longer has that time, the times are meaningless, and a
+//! checksum mismatch counts as damage.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -13,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::os::fs;
 
-/// A modification time in seconds and nanoseconds. A sidecar has it under the key `modified`.
+/// A modification time in seconds and nanoseconds. A sidecar stores it under the key `modified`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ModificationTime(i64, i64);
 
@@ -43,7 +46,8 @@ impl ModificationTime {
     }
 }
 
-/// If the file system refuses, an edit only counts as damage.
+/// Sets the modification time. A failure is ignored, because its only effect is that an edit counts
+/// as damage.
 fn set_time(path: &Path, time: SystemTime) {
     fs::on_path(path, || fs::UnwatchedFile::open(path)?.set_modified(time)).ok();
 }

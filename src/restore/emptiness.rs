@@ -1,11 +1,11 @@
-//! Tells a target without backups from one that does not show them.
+//! Distinguishes a target without backups from a bucket that denies access to them.
 //!
-//! Readers pass over a refusal, because the keys may allow only some requests. So whoever has found
-//! nothing asks here before calling the target empty.
+//! Readers ignore denied requests, because the credentials may allow only some operations. A caller
+//! that has found no backup must therefore run this check before it reports the target as empty.
 
 use crate::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, optional};
 
-/// Fails unless a bucket answers each request by which backups are found.
+/// Fails unless a bucket allows each of the requests by which backups are found.
 pub(super) fn check_answers(backend: &dyn StorageBackend) -> Result<(), BackendError> {
     if backend.kind() == BackendKind::Bucket {
         optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))?;

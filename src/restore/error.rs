@@ -1,4 +1,5 @@
-//! Why a stored state cannot be chosen or fetched.
+//! The errors of choosing and fetching a backup or an archived state, and their conversion to
+//! `ArchiveError`.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +12,7 @@ use crate::encrypt::KeyError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
-    /// Only the user can choose among the timelines that this text lists.
+    /// Several timelines have diverged, and only the user can choose. The text lists them.
     #[error("{0}")]
     Diverged(String),
     #[error("no timeline with a backup has the name {0}")]
@@ -39,7 +40,7 @@ pub(crate) enum FetchError {
     Unusable { place: String, unusable: UnusableBackup },
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// The local folder is locked, full or broken.
+    /// The local directory is locked, full or broken.
     #[error(transparent)]
     Local(#[from] io::Error),
 }
@@ -51,7 +52,8 @@ impl FetchError {
             || matches!(self, Self::Unusable { unusable, .. } if unusable.cause == UnusableCause::Node)
     }
 
-    /// Whether a key or a choice is lacking. The backups may well be intact then.
+    /// Whether the user must supply a key or choose a timeline. The backups may well be intact
+    /// then.
     pub(crate) fn needs_user(&self) -> bool {
         match self {
             Self::Unusable { unusable, .. } => {
@@ -65,7 +67,8 @@ impl FetchError {
 }
 
 impl ArchiveError {
-    /// Adds to a local error the `folder` of the work, and the `way` to choose another.
+    /// Adds advice to a local error: that the work happens in `dir`, and the `remedy` for choosing
+    /// another directory.
     pub(crate) fn in_folder(self, folder: &Path, way: &str) -> Self {
         let Self::Local(why) = self else { return self };
         Self::Local(format!("{why}. {}", crate::os::room_advice(folder, way)))

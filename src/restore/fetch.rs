@@ -1,4 +1,10 @@
-//! Downloads, decompresses and checks the newest intact backup of some targets.
+//! Fetches the newest intact backup from a set of targets, for a restore that does not replay the
+//! archived log.
+//!
+//! `descent` chooses the newest timeline (a series of states of one cluster), and its backups are
+//! tried newest first. Each is downloaded, decompressed and checked. A missing or damaged backup is
+//! skipped in favour of the next one. The search stops if a key or a choice of timeline is needed,
+//! or if the local disk fails, because an older backup would then lose data needlessly.
 
 use std::path::Path;
 
@@ -18,7 +24,7 @@ use crate::db::lineage::Lineage;
 use crate::storage::durable;
 use crate::util::stop::Stop;
 
-/// The backups that are left to try.
+/// The backups that remain to be tried.
 pub(crate) struct BackupCandidates {
     listings: Vec<BackupListing>,
     options: TimelineOptions,
@@ -34,6 +40,7 @@ pub(crate) struct BackupCandidates {
 /// A backup that has passed its checks.
 pub(crate) struct FetchedBackup {
     pub(crate) bytes: u64,
+    /// Where the backup is stored, for messages.
     pub(crate) place: String,
     pub(crate) ancestry: Lineage,
     /// Set for a pinned backup, whose name has no time.
@@ -46,7 +53,8 @@ impl BackupCandidates {
         Self { listings, options, stop, contents: None, chosen: None, ancestry }
     }
 
-    /// The backups at the targets of a file of `-auto-backup`.
+    /// Opens the targets of a configuration file for `-auto-backup`. Fails only if none can be
+    /// opened.
     pub(crate) fn of(
         locations: &[TargetLocation],
         options: TimelineOptions,
@@ -66,7 +74,7 @@ impl BackupCandidates {
         Ok(Self::new(listings, options, stop))
     }
 
-    /// How messages name the chosen backup, or else the targets.
+    /// The location of the chosen backup for messages, or else the locations of the targets.
     pub(crate) fn describe(&self) -> String {
         let plain =
             self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
@@ -80,8 +88,8 @@ impl BackupCandidates {
             .get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
     }
 
-    /// Chooses the best backup that is left. It may turn out to be missing. A target that cannot be
-    /// read gives its error once.
+    /// Chooses the best remaining backup, which may turn out to be missing. Each unreadable target
+    /// makes one call fail with its error.
     fn choose(&mut self) -> Result<Option<StoredState>, FetchError> {
         self.chosen = None;
         if !self.contents().failures.is_empty() {
@@ -102,7 +110,7 @@ impl BackupCandidates {
         Ok(self.chosen.clone())
     }
 
-    /// Opens the best backup that exists, as it is stored.
+    /// Opens the best backup that exists, and returns its stored bytes.
     pub(crate) fn open(&mut self) -> Result<Option<BoxedReader>, FetchError> {
         while let Some(best) = self.choose()? {
             let listing = &self.listings[best.target];
@@ -122,8 +130,9 @@ impl BackupCandidates {
         self.chosen.as_ref()?.backup.stored_sha256.clone()
     }
 
-    /// A sidecar counts only for a file that no leader has listed or labelled. Otherwise it may be
-    /// left from an earlier file of that name.
+    /// The recorded checksum of the chosen backup. A sidecar (the client's metadata file) is only
+    /// used for a file that no leader has catalogued or labelled, because otherwise it may be left
+    /// over from an earlier file of that name.
     fn checksum(&self) -> Option<RecordedChecksum> {
         let StoredState { target, backup, .. } = self.chosen.as_ref()?;
         if backup.stored_sha256.is_none() && backup.sequence == 0 && backup.tag.is_empty() {
@@ -132,8 +141,9 @@ impl BackupCandidates {
         self.sha256().map(RecordedChecksum::of_catalogue)
     }
 
-    /// Rejects the chosen backup, and returns whether another is left. After a read error
-    /// (`is_unreadable`) a bucket gives no other, because the newest backup may well be intact.
+    /// Rejects the chosen backup, and returns whether another remains. After a read error
+    /// (`is_unreadable`), no other backup of the same bucket is tried, because the newest one may
+    /// well be intact.
     pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
         let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
         self.give_up(
@@ -141,7 +151,8 @@ impl BackupCandidates {
         )
     }
 
-    /// Forgets the chosen backup, or its whole target. Returns whether a backup is left.
+    /// Marks the chosen backup as failed, or all backups of its target if `is_target` is set.
+    /// Returns whether anything remains to be tried.
     fn give_up(&mut self, is_target: bool) -> bool {
         let Some(contents) = &mut self.contents else { return false };
         if let Some(chosen) = &self.chosen {
@@ -172,7 +183,8 @@ impl BackupCandidates {
                     }
                     Err(why) => why,
                 };
-            // An older backup must not hide that the newest one only lacks its key.
+            // Do not fall back to an older backup, which would hide that only the key of the newest
+            // one is missing.
             if why.needs_user() {
                 return Err(why);
             }
@@ -207,7 +219,7 @@ impl BackupCandidates {
         }
     }
 
-    /// Fetches the best backup into `path`, and no other.
+    /// Fetches the best backup into `path`, without falling back to an older one.
     pub(super) fn newest(&mut self, path: &Path) -> Result<StoredState, FetchError> {
         let best = self.choose()?.ok_or_else(|| self.nothing_at(self.describe()))?;
         let opened = self.listings[best.target].open(&best.backup.name)?;
@@ -215,7 +227,7 @@ impl BackupCandidates {
         Ok(best)
     }
 
-    /// Unpacks the chosen backup into `path` and checks it. Returns the bytes of the database.
+    /// Unpacks the chosen backup into `path` and checks it. Returns the size of the database.
     fn check(&self, stream: BoxedReader, path: &Path) -> Result<u64, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.listings[target].location.identities()?;
@@ -223,7 +235,8 @@ impl BackupCandidates {
             .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })
     }
 
-    /// A disk that is not mounted looks empty.
+    /// Warns about each of several targets that has no backup, because an unmounted disk looks
+    /// empty.
     fn warn_of_empty_targets(&mut self) {
         self.contents();
         if self.listings.len() <= 1 {
@@ -246,7 +259,8 @@ impl BackupCandidates {
         }
     }
 
-    /// Says what the restored backup leaves out, and what is not known of it.
+    /// Warns about writes that the restored backup may not have, and about guesses made in choosing
+    /// it.
     fn warn_of_rest(&self) {
         let Some((contents, StoredState { backup, .. })) =
             self.contents.as_ref().zip(self.chosen.as_ref())
@@ -286,7 +300,8 @@ impl BackupCandidates {
             );
         }
         if let Some(timeline) = backup.log.as_ref().map(|log| &log.timeline) {
-            // A cluster with data takes the state of another only by its name.
+            // Suggest `--timeline`, because a cluster that has data only accepts another cluster's
+            // state if it is named.
             log::warn!(
                 "the archive may have later writes than the backup that is restored. To get them, \
                  give the client --at latest --timeline={timeline} before anything is written. \

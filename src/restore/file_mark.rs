@@ -1,4 +1,7 @@
-//! The size and checksums by which a stored file is recognized in a listing.
+//! The fingerprint of a stored file: its size and checksums.
+//!
+//! The leader records it when it uploads an archive file. The daily check compares it with the
+//! bucket's listing, and so detects a changed file without downloading it.
 
 use std::io::{self, Read};
 
@@ -15,7 +18,7 @@ pub(crate) struct FileMark {
     pub(crate) bytes: u64,
     /// `None` if only a listing has described the file.
     pub(crate) crc32c: Option<u32>,
-    /// The service's checksum. At S3 it is the MD5, except with KMS or an upload in parts.
+    /// The service's checksum. On S3 it is the MD5, except with KMS or a multipart upload.
     pub(crate) tag: String,
 }
 
@@ -30,7 +33,7 @@ impl FileMark {
         Self { bytes: file.bytes.unwrap_or(0), crc32c: None, tag }
     }
 
-    /// Whether all that the listing tells fits.
+    /// Whether everything that the listing reports about the file matches this fingerprint.
     pub(crate) fn fits(&self, file: &ListedFile) -> bool {
         let crc32c = self.crc32c.map(|sum| STANDARD.encode(sum.to_be_bytes()));
         file.bytes.is_none_or(|bytes| bytes == self.bytes)
@@ -38,7 +41,7 @@ impl FileMark {
     }
 }
 
-/// Notes the size and the CRC-32C of what is read.
+/// Records the size and the CRC-32C of the bytes that are read through it.
 pub(crate) struct MarkingReader<'r>(pub(crate) &'r mut dyn Read, pub(crate) &'r mut FileMark);
 
 impl Read for MarkingReader<'_> {

@@ -1,9 +1,11 @@
-//! Finds `.NAME.sidecar`, the sidecar of a backup that a script for `sqlite3` has made. It
-//! exists on file systems without extended attributes, and for all such backups of release 0.6.0.
+//! Manages `.NAME.sidecar`, the hidden sidecar (JSON metadata with a checksum) of a backup that a
+//! script for `sqlite3` has made. It is used on file systems without extended attributes, and
+//! release 0.6.0 wrote one for every such backup.
 //!
-//! The script does not know of it, and renames, packs or removes the backup alone. So this sidecar
-//! records which file it describes. It follows that file within its folder, and does not count for
-//! another that is later created under the name.
+//! The script does not know about the sidecar, so it renames, compresses or deletes only the
+//! backup. The sidecar therefore records the identity of the file that it describes. It follows
+//! that file through renames within the directory, and does not apply to a different file that is
+//! later created under the same name.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -20,13 +22,14 @@ use crate::util::streams;
 
 const ENDING: &str = ".sidecar";
 
-/// What stays the same when a file is renamed within its folder.
+/// The properties that stay the same when a file is renamed within its directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct FileIdentity {
     folder: u64,
     inode: u64,
     created: Option<Duration>,
-    /// Stands in where a file system lacks `created`, because inodes are reused.
+    /// Replaces `created` on file systems without creation times. The inode alone is not enough,
+    /// because inodes are reused.
     modified: Option<(i64, i64)>,
 }
 
@@ -40,7 +43,9 @@ impl FileIdentity {
         Some(Self { folder, inode: found.ino(), created, modified })
     }
 
-    /// In a copy of the whole folder every file is newer, and still is what its sidecar describes.
+    /// Whether this file was created later than `earlier` in the same directory. The directory is
+    /// compared because, in a copy of the whole directory, every file is newer but still matches
+    /// its sidecar.
     fn has_replaced(self, earlier: Self) -> bool {
         self.folder == earlier.folder && earlier.created.is_some() && self.created > earlier.created
     }
@@ -59,14 +64,14 @@ impl HiddenFields {
     }
 }
 
-/// Where the hidden sidecar of a new backup goes.
+/// The path of the hidden sidecar for a new backup.
 pub(crate) fn path_for(backup: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.extend([backup.file_name().unwrap_or_default(), ENDING.as_ref()]);
     backup.with_file_name(name)
 }
 
-/// The hidden sidecar that this file must match. It may be damaged.
+/// Returns the path of the hidden sidecar that this file must match. That sidecar may be damaged.
 pub(crate) fn find(backup: &Path) -> Option<PathBuf> {
     let (own, identity) = (path_for(backup), FileIdentity::of(backup)?);
     let describes =
@@ -76,7 +81,7 @@ pub(crate) fn find(backup: &Path) -> Option<PathBuf> {
     }
     let mut others = entries(folder_of(backup)).filter(|it| backup_of(it).is_some());
     others.find(|it| describes(it)).or_else(|| {
-        // `gunzip` makes a new file with the same bytes.
+        // `gunzip` creates a new file with the same bytes, so compare the checksum too.
         let is_stale = HiddenFields::read(&own).is_some_and(|it| {
             let recorded = RecordedChecksum { sha256: it.sha256, place: String::new() };
             identity.has_replaced(it.identity) && recorded.matches(backup).is_ok_and(|same| !same)
@@ -85,8 +90,8 @@ pub(crate) fn find(backup: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Renames the sidecars of renamed backups, and removes those of removed ones. One stays while a
-/// file such as `NAME.gz` exists. A failure only leaves a sidecar where it was.
+/// Renames the sidecars of renamed backups, and deletes those of deleted backups. A sidecar is kept
+/// while a file such as `NAME.gz` exists. A failure only leaves a sidecar where it was.
 pub(crate) fn tidy(folder: &Path) {
     let (sidecars, files): (Vec<_>, Vec<_>) =
         entries(folder).partition(|it| backup_of(it).is_some());
@@ -111,7 +116,7 @@ pub(crate) fn tidy(folder: &Path) {
             fs::remove_file(path).ok();
         }
     }
-    // A rotation frees each name before it uses it again.
+    // After a rotation the renames form a chain, so free each name before reusing it.
     while let Some((from, to)) = moves.iter().find(|(_, to)| !moves.contains_key(*to)) {
         let from = from.clone();
         fs::rename(&from, to).ok();
@@ -119,7 +124,7 @@ pub(crate) fn tidy(folder: &Path) {
     }
 }
 
-/// The reverse of [`path_for`].
+/// The inverse of [`path_for`].
 fn backup_of(sidecar: &Path) -> Option<PathBuf> {
     let name = sidecar.file_name()?.as_bytes().strip_prefix(b".")?;
     Some(sidecar.with_file_name(OsStr::from_bytes(name.strip_suffix(ENDING.as_bytes())?)))

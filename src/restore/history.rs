@@ -1,4 +1,7 @@
-//! Lists the writes in an archive, for `quorlite history`.
+//! Lists the writes in an archive (the Raft log at a backup target), for `quorlite history`.
+//!
+//! The log files are read backwards. A missing or damaged file is reported as a gap, and the
+//! listing continues with the older files.
 
 use super::log_file::FileDefect;
 use super::reader::Archive;
@@ -6,8 +9,8 @@ use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::history::{self, LoggedStatement};
 
 impl Archive {
-    /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
-    /// Where entries are missing, `visit` gets a sentence.
+    /// Passes the statements up to entry `last` to `visit`, newest first, until it returns false.
+    /// Where entries are missing, `visit` receives an `Err` that describes the gap.
     pub(crate) fn visit_statements(
         &self,
         last: Option<u64>,
@@ -22,7 +25,8 @@ impl Archive {
         let mut before = last.map(|last| last.saturating_add(1));
         for position in (0..end).rev() {
             let entries = match self.store.entries(&self.index, position) {
-                // The keys have changed there. The later statements are worth having.
+                // The encryption keys changed here. The later statements are still useful, so do
+                // not fail.
                 Err(why) if why.is_locked() && position + 1 < end => {
                     visit(Err(why.to_string()));
                     return Ok(());
@@ -62,7 +66,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Whether retention has removed the oldest files, which the index does not show yet.
+    /// Whether retention has deleted the oldest files since the index was read.
     fn has_shrunk(&self) -> Result<bool, ArchiveError> {
         let Some(oldest) = self.index.file(0) else { return Ok(false) };
         let now = self.store.stored_index(self.timeline())?;

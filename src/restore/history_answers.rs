@@ -1,6 +1,8 @@
-//! The answers of the routes that list writes. A node writes them, and the client reads them.
+//! The JSON responses of the routes that list writes: `/db/history` and `/db/archive`. A node
+//! serialises them, and the client parses them.
 //!
-//! A key that every release sends has no default, so that other JSON is never an empty history.
+//! Keys that every release sends have no default, so that unrelated JSON is never mistaken for an
+//! empty history.
 
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
@@ -12,17 +14,18 @@ use crate::util::clock_record::ClockRecord;
 /// A page of `/db/history`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HistoryAnswer {
-    /// The newest comes first.
+    /// The statements, newest first.
     pub(crate) changes: Vec<LoggedStatement>,
     /// The entry at which the next page begins, or 0.
     pub(crate) next: u64,
-    /// Whether the node may have that entry.
+    /// Whether the node may still have the entry `next`.
     #[serde(rename = "more")]
     pub(crate) has_more: bool,
-    /// Before release 0.5.0, a node left out the writes that changed nothing.
+    /// Whether writes that changed nothing are listed. Before release 0.5.0, a node left them out.
     #[serde(default)]
     pub(crate) lists_unchanged: bool,
-    /// Absent unless the request asks for it, and null without a local past.
+    /// The recorded steps of the clock. Absent unless requested, and null if the node has no undo
+    /// log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) clock: Option<Option<ClockRecord>>,
     /// Absent unless the request asks for it.
@@ -37,7 +40,7 @@ impl HistoryAnswer {
     }
 }
 
-/// Names a cluster, and the one that its data came from.
+/// Identifies a cluster, and the cluster that its data came from.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ClusterOrigin {
     pub(crate) cluster: String,
@@ -48,32 +51,32 @@ pub(crate) struct ClusterOrigin {
 /// A page of `/db/archive`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ArchiveAnswer {
-    /// The newest comes first.
+    /// The statements, newest first.
     #[serde(serialize_with = "with_parameters_as_text")]
     pub(crate) changes: Vec<LoggedStatement>,
     /// The entry at which the next page begins.
     pub(crate) next: Option<u64>,
-    /// A sentence for each part that cannot be read.
+    /// A description of each part of the archive that cannot be read.
     pub(crate) gaps: Vec<String>,
     pub(crate) oldest: Option<Point>,
     pub(crate) local_oldest: Option<Point>,
     /// The first of `timelines`.
     pub(crate) timeline: Option<String>,
-    /// Those that the leader writes.
+    /// The timelines that the leader writes.
     #[serde(default)]
     pub(crate) timelines: Vec<String>,
     pub(crate) locked: Option<LockedEntries>,
     pub(crate) clock: Option<ClockRecord>,
 }
 
-/// The leader lacks the key of the archive, and so lists nothing up to `entry`.
+/// Reports that the leader has no key to decrypt the archive, and so lists nothing up to `entry`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LockedEntries {
     pub(crate) entry: u64,
     pub(crate) why: String,
 }
 
-/// As text, a 64-bit integer survives the JSON parser of a browser.
+/// Serialises the parameters as text, so that 64-bit integers survive a browser's JSON parser.
 fn with_parameters_as_text<S: Serializer>(
     changes: &[LoggedStatement],
     to: S,

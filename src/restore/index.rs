@@ -1,10 +1,18 @@
-//! The index of a timeline: its backups, its runs of log files, and its breaks.
+//! The index of an archive: the JSON file that describes one timeline (one cluster's sequence of
+//! Raft entries) at a target. The leader writes it, and a restore reads it first.
 //!
-//! The index does not list each file, so it stays small and is rarely written. The last run may
-//! have more files than the index says.
+//! It lists three things:
 //!
-//! A leader has two runs. Its last one has the newest entries in *pieces*. The run before it has
-//! the pieces that were merged: its file N holds those from `N * PIECES_MAX` on.
+//! * The *base backups*, to which the log can be applied.
+//! * The *runs*. A run is a numbered series of log files that one leader wrote.
+//! * The *breaks*: loads and gaps, across which the log cannot be replayed.
+//!
+//! A run is stored as a range of file numbers, so the index stays small and is rarely written. The
+//! last run may have more files than the index records.
+//!
+//! Each leader has two runs. The last one holds the newest entries in *small files*, one for each
+//! upload. The run before it holds the *merged files*: its file N replaces the small files from
+//! `N * SMALL_FILES_MAX` on.
 
 use std::ops::Range;
 
@@ -17,16 +25,17 @@ use crate::db::start::Start;
 use crate::fields::lenient;
 use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 
-/// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
+/// Small files are merged once there are this many, because a reader of the newest state must fetch
+/// each of them.
 pub(crate) const PIECES_MAX: u32 = 64;
 
 /// Fetching a log file costs a restore about as much as this many bytes of a full backup.
 const FILE_COST: u64 = 16 << 10;
 
-/// Appended to the name of a run of pieces to form that of its merged files.
+/// Appended to the name of a run of small files to form the name of its run of merged files.
 pub(crate) const MERGED: &str = "-m";
 
-/// The file is written with its keys sorted.
+/// The index of one timeline. The file is written with its keys sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct ArchiveIndex {
     #[serde(skip)]
@@ -38,28 +47,29 @@ pub(crate) struct ArchiveIndex {
     pub(crate) breaks: Vec<LogBreak>,
     #[serde(flatten)]
     pub(crate) clock: ClockRecord,
-    /// Retention has given up the entries up to this one.
+    /// Retention has expired the entries up to and including this one.
     pub(crate) expired: u64,
     /// Whether the last leader encrypted the log.
     #[serde(rename = "encrypted", default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_encrypted: bool,
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) takeover: Option<TakeoverRecord>,
-    /// The lineage of a state which the log has reached. It is renewed for each term range and each
-    /// load.
+    /// The lineage (the ancestry of the data) of a state that the log has reached. It is updated
+    /// for each new term with a write, and for each load.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) lineage: Lineage,
-    /// The unpacked bytes of all log so far, plus [`FILE_COST`] for each file.
+    /// The uncompressed size of the whole log so far, plus [`FILE_COST`] for each file.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) log_cost: Option<u64>,
+    /// The result of the last daily check for lost files.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) check: Option<ArchiveCheck>,
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) covered: Option<CoveredLog>,
 }
 
-/// Says that the newest backup has all entries of the log. Without it, a reader must assume that a
-/// lost last file had later ones.
+/// Records that the newest backup contains all entries of the log. Without this record, a reader
+/// must assume that a lost last file had later entries.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct CoveredLog {
     /// The entry of the backup.
@@ -68,12 +78,12 @@ pub(crate) struct CoveredLog {
     file: String,
 }
 
-/// The takeover with which a timeline began.
+/// The takeover (manual failover) with which a timeline began.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct TakeoverRecord {
     /// In milliseconds since 1970.
     pub(crate) unix_ms: i64,
-    /// The clusters whose timelines end with it, whatever they have written since.
+    /// The clusters whose timelines end with this takeover, whatever they have written since.
     pub(crate) replaces: Vec<String>,
     /// The timeline that the node had before, if it is at this target.
     pub(crate) parent: Option<String>,
@@ -97,7 +107,7 @@ pub(crate) struct BaseBackup {
     pub(crate) proof: Proof,
 }
 
-/// Whether the backup before this one and the log gave the same pages.
+/// The result of verifying a backup: whether the previous backup plus the log gave the same pages.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "StoredProof", into = "StoredProof")]
 pub(crate) enum Proof {
@@ -114,7 +124,7 @@ struct StoredProof {
     error: Option<String>,
 }
 
-/// The log files of one leader.
+/// A numbered series of log files that one leader wrote.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct LogRun {
     pub(crate) name: String,
@@ -127,14 +137,15 @@ pub(crate) struct LogRun {
 pub(crate) struct LogBreak {
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// Whether it is a load. Otherwise the node dropped the entries before they were archived.
+    /// Whether the break is a load, which replaced the database. Otherwise the node dropped the
+    /// entries before they were archived.
     #[serde(rename = "load")]
     pub(crate) is_load: bool,
 }
 
 impl BaseBackup {
     pub(crate) fn new(name: String, taken_at: i64, sha256: Option<String>, start: Start) -> Self {
-        // A database that no request has reached has no time of its own.
+        // A database that has never received a request has no clock value yet.
         let time = if start.standing.clock == 0 { taken_at } else { start.standing.clock };
         Self { name, time, sha256, start, proof: Proof::Untried }
     }
@@ -165,12 +176,13 @@ impl LogRun {
         format!("{}-{number:08}", self.name)
     }
 
-    /// The file into which this piece is merged.
+    /// The name of the file into which the small file with this number is merged.
     pub(crate) fn merged_file(&self, piece: u32) -> String {
         format!("{}{MERGED}-{:08}", self.name, piece / PIECES_MAX)
     }
 
-    /// The pieces that this file may have been merged from; `None` unless it is a merged one.
+    /// The small files from which file `number` may have been merged; `None` unless this is a run
+    /// of merged files.
     pub(crate) fn pieces_of(&self, number: u32) -> Option<Self> {
         let first = number.checked_mul(PIECES_MAX)?;
         let name = self.name.strip_suffix(MERGED)?.to_owned();
@@ -179,7 +191,7 @@ impl LogRun {
 }
 
 impl ArchiveIndex {
-    /// The time of a backup's state, with the later correction of the clock that has dated it.
+    /// The time of a backup's state, adjusted by any later correction of the clock that dated it.
     pub(super) fn date_of(&self, base: &BaseBackup) -> i64 {
         let now = crate::os::unix_milliseconds();
         WantedTime { record: &self.clock, time: now, now }
@@ -197,8 +209,8 @@ impl ArchiveIndex {
         replaced.any(|cluster| other.cluster() == Some(cluster))
     }
 
-    /// Begins a run at this entry. Its name has the last part of the timeline's, so that it is
-    /// found again if the index is lost.
+    /// Begins a run at entry `first`. The run's name includes the last part of the timeline's name,
+    /// so that the run can be attributed to its timeline if the index is lost.
     pub(crate) fn begin_run(&mut self, first: u64, random: u64) {
         let name = format!("{first:020}-{}{:08x}", self.suffix(), random >> 32);
         self.runs.retain(|run| !run.files.is_empty());
@@ -212,7 +224,7 @@ impl ArchiveIndex {
         }
     }
 
-    /// Whether [`Self::begin_run`] has made this name.
+    /// Whether [`Self::begin_run`] of this timeline generated this run name.
     pub(super) fn has_named(&self, run: &str) -> bool {
         is_run_of(run, &self.timeline)
     }
@@ -231,7 +243,7 @@ impl ArchiveIndex {
         self.find(position).map(|(run, number)| run.file(number))
     }
 
-    /// Records whether the newest backup has all that the leader has `applied`.
+    /// Records whether the newest backup contains everything that the leader has `applied`.
     pub(crate) fn note_applied(&mut self, applied: u64) {
         let entry = self.bases.last().map(BaseBackup::entry).filter(|entry| *entry >= applied);
         self.covered = entry.zip(self.last_file()).map(|(entry, file)| CoveredLog { entry, file });
@@ -246,7 +258,7 @@ impl ArchiveIndex {
         self.file(self.file_count().checked_sub(1)?)
     }
 
-    /// The run and the number of a log file.
+    /// Returns the run and the file number of the log file at this position.
     pub(crate) fn find(&self, mut position: usize) -> Option<(&LogRun, u32)> {
         for run in &self.runs {
             match run.files.clone().nth(position) {
@@ -257,7 +269,7 @@ impl ArchiveIndex {
         None
     }
 
-    /// Replaces the pieces of the last run by their merged file.
+    /// Replaces the small files of the last run by their merged file.
     pub(crate) fn merge_pieces(&mut self) {
         let Some(LogRun { name, files }) = self.runs.pop() else { return };
         let (merged, number) = (format!("{name}{MERGED}"), files.start / PIECES_MAX);
@@ -269,7 +281,8 @@ impl ArchiveIndex {
         self.runs.push(LogRun { name, files: next..next });
     }
 
-    /// Forgets the oldest log file. The last run stays, because its leader may still write.
+    /// Drops the oldest log file from the index. The last run is kept even if it is empty, because
+    /// its leader may still write to it.
     pub(crate) fn forget_first_file(&mut self) {
         self.runs.iter_mut().find_map(|run| run.files.next());
         while self.runs.len() > 1 && self.runs[0].files.is_empty() {
@@ -277,8 +290,9 @@ impl ArchiveIndex {
         }
     }
 
-    /// Forgets a removed backup. If retention has `retired` it, the log before the next backup
-    /// expires too. If it was lost, that log must stand in for it.
+    /// Drops a deleted backup from the index. If its entry is at most `retired`, retention has
+    /// deleted it, and the log before the next backup expires too. Otherwise the log is kept,
+    /// because it must replace the backup.
     pub(crate) fn forget_base(&mut self, name: &str, retired: u64) {
         let Some(position) = self.bases.iter().position(|base| base.name == name) else { return };
         if self.bases.remove(position).entry() > retired {
@@ -291,12 +305,13 @@ impl ArchiveIndex {
         }
     }
 
-    /// The first break behind entry `from`, up to entry `to`.
+    /// The first break after entry `from`, up to entry `to`.
     pub(crate) fn break_between(&self, from: u64, to: u64) -> Option<&LogBreak> {
         self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
     }
 
-    /// The backups to which the log leads from the backup before, each with that one. Newest first.
+    /// Returns the pairs of consecutive backups between which the log is complete, newest first.
+    /// `archived` is the last entry of the log.
     pub(crate) fn provable(&self, archived: u64) -> impl Iterator<Item = &[BaseBackup; 2]> {
         self.bases.array_windows().rev().filter(move |[old, new]| {
             old.entry() >= self.expired
@@ -306,7 +321,7 @@ impl ArchiveIndex {
         })
     }
 
-    /// Whether the log leads to this backup from the one before, so that no moment needs it. The
+    /// Whether the log leads to this backup from the previous one, so that no restore needs it. The
     /// newest backup is never redundant.
     pub(crate) fn is_redundant(&self, name: &str, archived: u64) -> bool {
         self.bases.last().is_some_and(|newest| newest.name != name)
@@ -315,7 +330,7 @@ impl ArchiveIndex {
                 .any(|[_, new]| new.name == name && !matches!(new.proof, Proof::Failed(_)))
     }
 
-    /// The newest backup that waits for its proof, and the backup before it.
+    /// The newest pair of consecutive backups whose newer one can be verified but has not been yet.
     pub(crate) fn unproven(&self, archived: u64) -> Option<&[BaseBackup; 2]> {
         self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)
     }
@@ -332,7 +347,7 @@ impl ArchiveIndex {
     }
 }
 
-/// A range as `[start, end]`.
+/// Serialises a range as `[start, end]`.
 mod pair {
     use std::ops::Range;
 
@@ -347,7 +362,7 @@ mod pair {
     }
 }
 
-/// A [`Start`] in the form that the database gives it.
+/// Serialises a [`Start`] in the JSON form that the `db` module defines for it.
 pub(crate) mod stored_start {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
@@ -378,7 +393,7 @@ pub(crate) fn is_name(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// In the format of the releases.
+    /// An index in the format that the releases write.
     const GOLDEN: &str = include_str!("index.golden.json").trim_ascii_end();
 
     fn rewritten(text: &str) -> Option<String> {

@@ -1,4 +1,9 @@
 //! Lists what can be restored from each target, for `quorlite backups` and the console.
+//!
+//! A target's backups and restorable spans of log are grouped by timeline (a series of states of
+//! one cluster), and ranked by `descent` exactly as a restore would rank them. Pins (named backups
+//! that retention never deletes) are listed separately. A failure at one target is reported in that
+//! target's `error`, and does not fail the list.
 
 use std::path::Path;
 
@@ -25,7 +30,7 @@ const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct BackupInventory {
     pub(crate) targets: Vec<ListedTarget>,
-    /// Whether no timeline descends from all others.
+    /// Whether the timelines have diverged, that is, none descends from all the others.
     #[serde(default)]
     pub(crate) has_rivals: bool,
 }
@@ -35,7 +40,7 @@ pub(crate) struct ListedTarget {
     pub(crate) label: String,
     pub(crate) place: String,
     pub(crate) error: Option<String>,
-    /// The newest comes first.
+    /// The timelines, newest first.
     #[serde(rename = "histories")]
     pub(crate) timelines: Vec<ListedTimeline>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -46,16 +51,17 @@ pub(crate) struct ListedTarget {
 pub(crate) struct ListedTimeline {
     pub(crate) name: String,
     pub(crate) cluster: Option<String>,
+    /// `newest`, `earlier`, or `rival` for a diverged timeline.
     pub(crate) rank: String,
     #[serde(rename = "copies")]
     pub(crate) backups: Vec<ListedBackup>,
     pub(crate) log: Vec<ListedSpan>,
-    /// Its last change, if the leader lacks that.
+    /// The timeline's last change, if the leader does not have that change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_up_to: Option<u64>,
 }
 
-/// A figure is `None` if the target has not recorded it.
+/// One backup. A figure is `None` if the target has not recorded it.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ListedBackup {
@@ -70,7 +76,7 @@ pub(crate) struct ListedBackup {
     pub(crate) health: String,
 }
 
-/// Entries of a log that can each be restored.
+/// A range of log entries, each of which can be restored.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedSpan {
     #[serde(default)]
@@ -81,7 +87,8 @@ pub(crate) struct ListedSpan {
     pub(crate) last_entry: u64,
 }
 
-/// The sentence that ends a refusal. `file` names the targets.
+/// Returns the hint that ends an error message of a restore. `file` is the configuration of the
+/// targets.
 pub(crate) fn backups_hint(file: &Path) -> String {
     format!(
         "To see what can be restored, run: {}",
@@ -89,8 +96,9 @@ pub(crate) fn backups_hint(file: &Path) -> String {
     )
 }
 
-/// A target comes with its catalogue if the nodes keep that. `live` gives the state of the cluster,
-/// if it is known. It is called after the targets were read, so they have no later write of it.
+/// Lists the targets. Each comes with its catalogue if that is stored on the nodes. `live` returns
+/// the cluster's current state, if known. It is called after the targets have been read, so that
+/// they cannot hold a later write of that cluster.
 pub(crate) fn inventory(
     targets: impl Iterator<Item = (TargetLocation, Option<Catalogue>)>,
     live: impl FnOnce() -> Option<DataVersion>,
@@ -119,7 +127,7 @@ pub(crate) fn inventory(
         let mut described = Vec::new();
         for timeline in &all {
             let is_own = |it: &&StoredState| it.target == target;
-            // The configured name is a guess until the target shows the file.
+            // A backup with the plain configured name is only assumed, so check that it exists.
             let is_real =
                 |it: &&StoredState| it.backup.taken_at > 0 || listing.shows(&it.backup.name);
             let archives = &contents.archives[target];
@@ -135,10 +143,12 @@ pub(crate) fn inventory(
             }
             let rank = rank_of(timeline, &top_ranked);
             if !backups.is_empty() || !log.is_empty() {
-                // This name works even if the other targets are away.
+                // Derive the name from this target's states, so that it works even if the other
+                // targets are unavailable.
                 let own = TimelineStates(timeline.0.iter().copied().filter(is_own).collect());
                 let version = &own.head().data_version;
-                // The user has chosen against an earlier one.
+                // An earlier timeline does not count as lost, because the user has chosen against
+                // it.
                 let is_lost = rank != EARLIER
                     && live.as_ref().is_some_and(|it| it.verdict_on(version) == CopyVerdict::Ahead);
                 described.push(ListedTimeline {
@@ -209,7 +219,7 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     }
 }
 
-/// The spans of the timeline that has this `end`, the newest first.
+/// Returns the restorable spans of the archive whose last state is `end`, newest first.
 fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>, ArchiveError> {
     let mut archives = contents.archives[end.target].iter();
     let archive = archives.find(|it| it.timeline() == end.backup.name).expect("the end is of one");

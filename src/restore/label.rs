@@ -1,9 +1,9 @@
-//! What a backup says of itself, in its name and in its label.
+//! The metadata that a backup carries itself: the time in its name, and its *label*.
 //!
-//! The catalogue may be stale or lost, so a backup has a label that says what it is. It is the
-//! backup's record of the catalogue, in the extra field of the first gzip header (RFC 1952, section
-//! 2.3.1.1), followed by its CRC-32C. Programs that unpack the backup skip it. For zstd, see
-//! `zstd_label`. A backup that is not compressed has no label.
+//! The catalogue (the list of backups at a target) may be stale or lost, so each backup embeds a
+//! copy of its catalogue record. In gzip, this label is the record's JSON followed by its CRC-32C,
+//! stored in the extra field of the first header (RFC 1952, section 2.3.1.1). Programs that
+//! decompress the backup skip it. For zstd, see `zstd_label`. An uncompressed backup has no label.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -23,10 +23,11 @@ const FLAGS_AT: usize = 3;
 /// The flag for an extra field.
 const HAS_EXTRA: u8 = 4;
 
-/// The id of our part of the field.
+/// The id of Quorlite's subfield in the extra field.
 const ID: [u8; 2] = *b"QL";
 
-/// The time in the name of a timestamped backup, and its number among those of that second.
+/// Parses the name of a timestamped backup whose configured name is `plain`. Returns its time in
+/// milliseconds since 1970, and its number among the backups of that second.
 pub(super) fn time_of(name: &str, plain: &str) -> Option<(i64, u32)> {
     let prefix = name.strip_suffix(plain)?.strip_suffix('_')?;
     let (time, number) = prefix.split_once('_').unwrap_or((prefix, "1"));
@@ -37,7 +38,8 @@ pub(super) fn time_of(name: &str, plain: &str) -> Option<(i64, u32)> {
     Some((TimeZone::UTC.to_timestamp(time).ok()?.as_millisecond(), number.parse().ok()?))
 }
 
-/// Puts the label into a gzip stream whose first header has no flags.
+/// Inserts the label into a gzip stream whose first header has no flags. A label that is too long
+/// for the header is left out.
 pub(crate) fn attach_label<R: Read>(
     mut packed: R,
     backup: &BackupRecord,
@@ -64,7 +66,8 @@ pub(crate) fn read_label(mut backup: impl Read) -> Option<BackupRecord> {
 }
 
 pub(super) fn encode_label(backup: &BackupRecord) -> io::Result<Vec<u8>> {
-    // A catalogue gives the number, and the names of the tables have no limit.
+    // The sequence number is assigned by the catalogue, and the table names are unbounded in size,
+    // so the label has neither.
     let backup =
         BackupRecord { sequence: 0, tables: BTreeMap::new(), is_verified: false, ..backup.clone() };
     let mut text = serde_json::to_vec(&backup)?;

@@ -1,4 +1,12 @@
-//! Finds the backups at one target. The catalogue is a hint, and the files are the truth.
+//! Finds the backups at one target, for restores and for `quorlite backups`.
+//!
+//! The catalogue (the JSON list of backups) may be stale or lost, so it is only a hint, and the
+//! files decide. Each backup is described by the first of these sources that has it:
+//!
+//! 1. The catalogue.
+//! 2. The index of an archive (the archived Raft log).
+//! 3. The backup's *label*: a copy of its catalogue record in its compression header.
+//! 4. The timestamp in its file name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,18 +29,19 @@ use crate::os;
 use crate::util::sort;
 use crate::util::stop::Stop;
 
-/// The newest files that no list has are asked for their labels. Each costs a request.
+/// Maximum number of unlisted files, newest first, whose labels are read. Each costs a request.
 const LABELS_MAX: usize = 32;
 
-/// A file with the time and the number in its name.
+/// A file, with the time and the number that are in its name.
 type DatedFile<'f> = ((i64, u32), &'f ListedFile);
 
 pub(crate) struct BackupListing {
     pub(crate) location: TargetLocation,
     pub(super) backend: Box<dyn StorageBackend>,
-    /// A command whose catalogue was with the nodes, and that shows no backups with a timestamp.
+    /// Whether the target is a command that shows only a single backup: its catalogue was stored on
+    /// the nodes, and no timestamped backups were found.
     pub(super) is_single: bool,
-    /// The catalogue, if the nodes keep it.
+    /// The catalogue, if it is stored on the nodes.
     pub(super) known: Option<Catalogue>,
 }
 
@@ -46,7 +55,8 @@ impl BackupListing {
         Ok(Self { location, backend, is_single: false, known: None })
     }
 
-    /// Opens a target whose `command`, if it has one, stores files and must not be run.
+    /// Opens a target that is configured for writing backups. Its `command`, if it has one, stores
+    /// files and therefore must not be run.
     pub(crate) fn of(location: &TargetLocation, stop: &Stop) -> Result<Self, ArchiveError> {
         let readable = location.address.open(BackendPurpose::Archive, stop);
         let listing = readable.and_then(|_| Self::new(location.clone(), IDLE_TIMEOUT, stop));
@@ -60,7 +70,8 @@ impl BackupListing {
         }
     }
 
-    /// Reads the catalogue. The keys may allow reading only the backup.
+    /// Reads the catalogue. A denied read is treated like a missing catalogue, because the
+    /// credentials may only allow reading the backup.
     pub(super) fn catalogue(&mut self) -> Result<Catalogue, FetchError> {
         let is_command = self.backend.kind() == BackendKind::Command;
         self.is_single = is_command && !versions::has_versions(&*self.backend);
@@ -85,8 +96,9 @@ impl BackupListing {
         }
     }
 
-    /// A newest backup that lacks a label, unlike the one before, may have been altered. Only its
-    /// checksum in the catalogue could tell.
+    /// Whether the backups can be used without a catalogue. If the newest backup has no label
+    /// although the previous one has, it may have been altered, and only its checksum in the
+    /// catalogue could tell.
     fn can_do_without_catalogue(&self) -> bool {
         let (plain, mut files) = (self.backend.name(), self.list());
         files.retain(|file| file.name == plain || time_of(&file.name, plain).is_some());
@@ -99,8 +111,9 @@ impl BackupListing {
         }
     }
 
-    /// The states of the backups: those of the lists, and those that only a listing shows. The file
-    /// of the configured name is always among them. `has_others` says that it is not the only one.
+    /// Returns the states of all backups: those in the catalogue or an index, and those that only a
+    /// listing shows. The file with the plain configured name is always included. `has_others`
+    /// means that there are other targets, against which this one is ranked.
     pub(super) fn backups(
         &mut self,
         target: usize,
@@ -117,7 +130,7 @@ impl BackupListing {
         for archive in archives {
             for backup in archive.backups() {
                 if is_new(&backups, &backup.name) {
-                    // An index has no claims and no signs of life.
+                    // An index does not store `claims` and `alive_at`, which the ranking needs.
                     let is_ranked = archives.len() > 1 && backup.index == archive.last_copied();
                     let label = if is_ranked { self.label(&backup.name) } else { None };
                     let BackupRecord { claims, alive_at, .. } = label.unwrap_or_default();
@@ -159,7 +172,7 @@ impl BackupListing {
                 target,
                 BackupRecord { name: plain.clone(), ..BackupRecord::default() },
             );
-            // Without any list, the configured name counts as the newest.
+            // Without a catalogue, an index or a label, the configured name counts as the newest.
             let has_no_list = all.iter().all(|it| it.data_version.cluster.is_empty());
             if has_no_list
                 && may_exist
@@ -181,7 +194,7 @@ impl BackupListing {
         self.backend.stat(name).is_ok()
     }
 
-    /// The bytes of a file, if the backend tells them without a download.
+    /// The size of a file, if the backend reports it without a download.
     pub(super) fn size(&self, name: &str) -> Option<u64> {
         if self.backend.kind() != BackendKind::Folder {
             return None;
@@ -189,18 +202,19 @@ impl BackupListing {
         self.backend.stat(name).ok()?.bytes
     }
 
-    /// What a file says of itself.
+    /// Reads the label of a backup.
     fn label(&self, name: &str) -> Option<BackupRecord> {
         let (keys, file) = (self.location.identities().ok()?, self.backend.get(name).ok()?);
         let backup = read_label(keys.open(file).ok()?)?;
         Some(BackupRecord { name: name.to_owned(), is_taken: true, ..backup })
     }
 
-    /// The files beside the backups, as far as the backend tells.
+    /// Lists the files in the directory of the backups. The result is empty if the backend cannot
+    /// list them.
     fn list(&self) -> Vec<ListedFile> {
         match self.backend.list("") {
             Ok(files) => return files.unwrap_or_default(),
-            // The keys need not allow it.
+            // The credentials need not allow listing.
             Err(BackendError::Denied(why)) => log::debug!("{why}"),
             Err(why) => log::warn!("cannot look for backups that no catalogue lists: {why}"),
         }
@@ -208,7 +222,8 @@ impl BackupListing {
     }
 }
 
-/// Corrects the record of a name that backups take in turn, by the label that is `found` there.
+/// Corrects the record of a file name that successive backups overwrite, using the `label` of the
+/// file that is there now.
 fn relabel(backups: &mut Vec<BackupRecord>, found: BackupRecord) {
     let Some(listed) = backups.iter_mut().find(|backup| backup.name == found.name) else {
         return backups.push(found);
@@ -219,14 +234,15 @@ fn relabel(backups: &mut Vec<BackupRecord>, found: BackupRecord) {
             *listed = found;
         }
     } else if listed.stored_sha256.is_none() || !old.continues(&new, false) {
-        // The listed backup may have been set aside, or be lost. An older file is damage.
+        // The listed backup may have been renamed or lost, so keep both records. An older file
+        // under that name counts as damage instead.
         backups.push(found);
     }
 }
 
-/// Places the `unlabelled` files, which only their names describe, behind the last `known` backup.
-/// It takes those that are later than all of these. Those that are older than all are of no known
-/// cluster.
+/// Builds states for the `unlabelled` files, which are described only by their names. Files that
+/// are later than all `known` backups are ranked after the last of those, in the same timeline.
+/// Files that are older than all known backups belong to no known cluster. The rest are ignored.
 fn by_name(
     target: usize,
     known: &[StoredState],
@@ -243,10 +259,10 @@ fn by_name(
         .extract_if(.., |((time, _), _)| *time < first_taken - first_taken % 1000)
         .collect();
     unlabelled.retain(|((time, _), file)| {
-        // A name has whole seconds. One with a time in the future is from a wrong clock.
+        // A name has only whole seconds. A time in the future comes from a wrong clock.
         last_taken.is_none_or(|last| (last - last % 1000..=now).contains(time))
             && file.stored_at.is_none_or(|stored| Some(stored) > last_stored)
-            // With backups of one name, a file with a time is one that was set aside.
+            // If backups use the plain name, a timestamped file is an old one that was set aside.
             && last.is_none_or(|last| last.backup.name != plain)
     });
     sort::by_key(&mut unlabelled, |(time, _)| *time);
@@ -264,7 +280,8 @@ fn by_name(
         state.backup.index = rank;
         state
     };
-    // Without a change they outrank nothing, even if a wrong clock has dated another timeline.
+    // Give the older files no data version, so that they outrank nothing even if a wrong clock has
+    // dated another timeline.
     let older = older
         .into_iter()
         .map(|file| StoredState { data_version: DataVersion::default(), ..place(file, None) });

@@ -1,4 +1,6 @@
-//! The targets in a file of `-auto-backup` or `-auto-restore`, as far as a reader needs them.
+//! The read side of a target's configuration: where the backups are stored, and the keys that
+//! decrypt them. It is parsed from a configuration file for `-auto-backup` or `-auto-restore`,
+//! which holds one target or a list of them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,27 +15,29 @@ use crate::fields::{ConfigError, Fields};
 use crate::os::fs;
 use crate::util::stop::Stop;
 
-/// Each target costs threads, memory and a copy of the database on the disk.
+/// Maximum number of targets. Each costs threads, memory and a copy of the database on the disk.
 pub(crate) const TARGETS_MAX: usize = 8;
 
 /// A target to read from.
 #[derive(Clone)]
 pub(crate) struct TargetLocation {
     pub(crate) address: BackendConfig,
-    /// How messages name it among several targets.
+    /// The target's name in messages, if there are several targets.
     pub(crate) label: String,
-    /// Whether the file says that the target has backups only.
+    /// Whether the configuration says that the target has only backups, and no archived log.
     pub(crate) lacks_log: bool,
-    /// They are read only when needed, so that a key can leave the machine after a restore.
+    /// The files with the secret keys. They are read only when needed, so that a key can be removed
+    /// from the machine after a restore.
     pub(crate) identity_files: Vec<PathBuf>,
-    /// If there are any, they replace those files.
+    /// Secret keys that were supplied directly. If there are any, `identity_files` is ignored.
     pub(crate) given_identities: Identities,
     pub(super) downloads: Downloads,
-    /// The timelines that are not opened; see `closed`.
+    /// The timelines that are not opened, because they cannot be the newest; see `closed`.
     pub(crate) skipped: BTreeSet<String>,
 }
 
-/// Parses a configuration, which is one target or a list of them. `parse` gets the position too.
+/// Parses a configuration, which is one target or a list of them. `parse` also receives the
+/// target's position, starting at 1.
 pub(crate) fn parse_targets<T>(
     value: Value,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
@@ -53,7 +57,8 @@ pub(crate) fn parse_targets<T>(
 }
 
 impl TargetLocation {
-    /// Lists the target, if it is a directory that shows no sign of scheduled backups.
+    /// Returns the files of the target, if it is a directory that shows no sign of scheduled
+    /// backups.
     pub(crate) fn files_of_unused_directory(&self) -> Option<Vec<PathBuf>> {
         let entries = fs::read_dir(self.address.directory()?).ok()?;
         let paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -79,7 +84,7 @@ impl TargetLocation {
         }
     }
 
-    /// Lets the targets of one configuration keep their downloads in the cache of a command.
+    /// Makes all targets of one configuration keep their downloads in the `cache` of a command.
     pub(crate) fn cache_all<'l>(all: impl IntoIterator<Item = &'l mut Self>, cache: &Downloads) {
         for (number, location) in all.into_iter().enumerate() {
             location.downloads = cache.scoped(&number.to_string());
@@ -90,8 +95,9 @@ impl TargetLocation {
         !self.given_identities.is_empty() || !self.identity_files.is_empty()
     }
 
-    /// Takes the fields `type`, `sub` and `label` of the target at this position. It reads
-    /// `identity_file` and leaves it, because a writer refuses that field.
+    /// Consumes the fields `type`, `sub` and `label` of the target at position `number`.
+    /// `identity_file` is read but left in `fields`, so that a caller that writes backups can
+    /// reject it.
     pub(crate) fn take(number: usize, fields: &mut Fields) -> Result<Self, ConfigError> {
         let address = BackendConfig::take(fields)?;
         let identity_files =

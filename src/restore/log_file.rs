@@ -1,4 +1,5 @@
-//! The format of the archive's files: an envelope, and the entries in it.
+//! The file format of the archive (the Raft log at a backup target). Indexes and log files are
+//! wrapped in an *envelope*, which detects a damaged, truncated or misplaced file:
 //!
 //! ```text
 //! quorlite-archive 1 NAME    one line with the version and the file's own name
@@ -6,11 +7,11 @@
 //! crc32c 0badc0de            one line with the checksum of everything before it
 //! ```
 //!
-//! The content of a log file is one zstd frame of consecutive entries. Each has its index and term
-//! (8 bytes each), its kind (1), its length (8) and its body. Numbers are little-endian.
+//! The content of a log file is one zstd frame of consecutive entries. Each entry has its index and
+//! term (8 bytes each), its kind (1), its length (8) and its body. Numbers are little-endian.
 //!
-//! An encrypted log file has version 2. Its content is a line of JSON with its [`LogFileSummary`],
-//! and then the frame in the age format.
+//! An encrypted log file has version 2. Its content is an unencrypted line of JSON with its
+//! [`LogFileSummary`], followed by the frame in the age format.
 
 use std::io::Read;
 
@@ -26,16 +27,16 @@ const MAGIC: &str = "quorlite-archive";
 const VERSION: u32 = 1;
 const VERSION_ENCRYPTED: u32 = 2;
 
-/// Limit on a file, packed or not. The largest request is less than half of it.
+/// Limit on the size of a file, compressed or not. The largest request is less than half of it.
 pub(crate) const BYTES_MAX: u64 = 1 << 30;
 
-/// The quickest level, because the leader packs beside its writes.
+/// The fastest level, because the leader compresses concurrently with its writes.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
 
 /// The position in this list is the kind's number in a file.
 const KINDS: [EntryKind; 3] = [EntryKind::Noop, EntryKind::Command, EntryKind::Membership];
 
-/// What is wrong with a file. The words follow its name.
+/// What is wrong with a file. Each message is meant to follow the file's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FileDefect {
     #[error("is missing")]
@@ -50,16 +51,17 @@ pub(crate) enum FileDefect {
     Newer,
 }
 
-/// What a leader must know of a log file, also without a key. It tells nothing of the data.
+/// What a leader must know about a log file even without the decryption key. It reveals nothing
+/// about the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct LogFileSummary {
     pub(crate) first: u64,
     pub(crate) last: u64,
     /// The [`fingerprint`] of the last entry.
     pub(crate) fingerprint: u32,
-    /// The entries that have a detached body.
+    /// The entries whose body is detached, that is, stored as a separate file.
     pub(crate) bodies: Vec<u64>,
-    /// The last time that an entry has. Older releases leave it out.
+    /// The time of the last entry that has a time. Older releases leave it out.
     #[serde(rename = "unix_ms", default, skip_serializing_if = "Option::is_none")]
     pub(crate) time: Option<i64>,
     /// The term of the last entry. Older releases leave it out.
@@ -80,7 +82,7 @@ impl LogFileSummary {
     }
 }
 
-/// Tells an entry from another one of the same index, by its term, time and random seed.
+/// Distinguishes an entry from another with the same index, by its term, time and random seed.
 pub(crate) fn fingerprint(entry: &Entry) -> u32 {
     let head = entry.body.get(..HEAD_LENGTH).unwrap_or(&entry.body);
     crc32c::crc32c_append(crc32c::crc32c(&entry.id.term.to_le_bytes()), head)
@@ -171,7 +173,8 @@ pub(crate) fn time_of(entry: &Entry) -> Option<i64> {
     Some(Command::outline(entry.command()?).ok()?.stamp.unix_milliseconds)
 }
 
-/// Notes what the clock did between the `last` dated entry and this one, which becomes the last.
+/// Records any step of the clock between the `last` dated entry and `entry`, and then advances
+/// `last`.
 pub(crate) fn note_time(record: &mut ClockRecord, last: &mut DatedEntry, entry: &Entry) {
     if entry.id.index > last.entry
         && let Some(time) = time_of(entry)

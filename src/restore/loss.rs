@@ -1,6 +1,8 @@
-//! What the daily check has found lost. It is a part of the index.
+//! The results of the leader's daily check, which looks for backups and log files that a target has
+//! lost. They are stored in the archive's index.
 //!
-//! A loss takes back a promise. It never stops a restore, because the file may have come back.
+//! A recorded loss raises an alarm and removes its span from the points in time that are reported
+//! as restorable. It never prevents a restore, because the file may have reappeared.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,38 +12,38 @@ use super::moment::Point;
 /// The result of the last check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct ArchiveCheck {
-    /// When it ran, in milliseconds since 1970.
+    /// When the check ran, in milliseconds since 1970.
     pub(crate) unix_ms: i64,
     pub(crate) losses: Vec<ArchiveLoss>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier: Vec<EarlierLoss>,
 }
 
-/// A loss in an earlier timeline at the target. No new backup makes up for it.
+/// A loss in an earlier timeline at the target. No new backup can compensate for it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct EarlierLoss {
     pub(crate) timeline: String,
     pub(crate) loss: ArchiveLoss,
-    /// The description, which needs the index of that timeline.
+    /// The description of the loss. It is stored because building it needs that timeline's index.
     pub(crate) text: String,
 }
 
 /// A file, or a series of log files, that is missing or changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct ArchiveLoss {
-    /// Of a series, the first file.
+    /// The lost file, or the first file of a series.
     pub(crate) file: String,
-    /// How many lost files follow it.
+    /// The number of lost files that follow `file`.
     pub(crate) more_files: usize,
     pub(crate) is_backup: bool,
     /// The lost entries, or the entry of the backup.
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// A time that is not after the first lost moment, in milliseconds since 1970, or 0.
+    /// A time that is not after the first lost point in time, in milliseconds since 1970, or 0.
     pub(crate) unix_ms: i64,
-    /// The last archived entry when the loss was found. A backup of it is due.
+    /// The last archived entry when the loss was found. A backup of at least this entry is due.
     pub(crate) found_entry: u64,
-    /// Whether the alarm goes on after that backup.
+    /// Whether the alarm continues even after that backup has been taken.
     pub(crate) is_recent: bool,
 }
 
@@ -50,14 +52,14 @@ impl ArchiveCheck {
         self.losses.iter().any(|loss| loss.file == backup)
     }
 
-    /// Whether a loss lies on the way from this backup to the entry `to`.
+    /// Whether a loss prevents replaying the log from this backup up to the entry `to`.
     pub(crate) fn interrupts(&self, base: &BaseBackup, to: u64) -> bool {
         let from = base.entry();
         let is_between = |it: &ArchiveLoss| from < to && it.last > from && it.first <= to;
         self.has_lost(&base.name) || self.losses.iter().any(|it| !it.is_backup && is_between(it))
     }
 
-    /// Whether other files give all the moments of the lost one.
+    /// Whether other files can restore every point in time that the lost file covered.
     pub(crate) fn is_covered(&self, loss: &ArchiveLoss, index: &ArchiveIndex) -> bool {
         let leads_there = |base: &BaseBackup| {
             (index.expired..=loss.first).contains(&base.entry())
@@ -67,7 +69,7 @@ impl ArchiveCheck {
         index.bases.iter().any(leads_there)
     }
 
-    /// Names the file and the moments that cannot be restored without it.
+    /// Describes the lost file, and the points in time that cannot be restored without it.
     pub(crate) fn describe(&self, loss: &ArchiveLoss, index: &ArchiveIndex) -> String {
         let cause = format!("{} is missing or changed", loss.file);
         if self.is_covered(loss, index) {

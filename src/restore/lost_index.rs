@@ -1,7 +1,13 @@
-//! Makes the index of a timeline from its backups and log files. It writes nothing.
+//! Rebuilds the index of an archive in memory from its backups and log files, when the stored index
+//! is lost or damaged. It writes nothing to the target.
 //!
-//! A backup's label names its timeline, and the name of a run has the last part of that name. Only
-//! the results of proofs and checks, and the exact place of a takeover, are lost with an index.
+//! The index lists the backups and the *runs* (each leader's series of log files) of one timeline.
+//! Both can be recovered from a listing: a backup's embedded label names its timeline, and the name
+//! of a run contains the last part of the timeline's name. The log files are then read to find
+//! loads, gaps and steps of the clock.
+//!
+//! Only the results of verifications and daily checks, and the exact position of a takeover, cannot
+//! be recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
@@ -23,26 +29,27 @@ use crate::util::clock_record::DatedEntry;
 use crate::util::sort;
 use crate::util::streams;
 
-/// It covers a gzip header with the longest label.
+/// Enough bytes for a gzip header with the longest label.
 const HEAD_BYTES: u64 = 65 << 10;
 
-/// The backups and log files at a target. There are none if it cannot be listed.
+/// The backups and log files at a target. It is empty if the target cannot be listed.
 #[derive(Default)]
 pub(crate) struct DataFiles {
     backups: Vec<BackupRecord>,
-    /// The backups that do not say what they are, each with the error if a key is lacking.
+    /// The names of the backups without a readable label, each with the error if a key is missing.
     pub(super) unlabelled: Vec<(String, Option<ArchiveError>)>,
-    /// The files of each leader, by the number of their merged file.
+    /// The files of each run, grouped by the number of their merged file.
     runs: BTreeMap<String, BTreeMap<u32, PieceGroup>>,
 }
 
+/// One merged log file and the small files that it replaces, as far as they exist.
 #[derive(Default)]
 struct PieceGroup {
     is_merged: bool,
     pieces: Vec<u32>,
 }
 
-/// An index to which log files are added in their order.
+/// An index to which log files are added in order.
 struct IndexBuilder<'s> {
     store: &'s ArchiveStore,
     index: ArchiveIndex,
@@ -50,7 +57,8 @@ struct IndexBuilder<'s> {
 }
 
 impl DataFiles {
-    /// Lists the target. It opens each backup that neither the catalogue nor `is_indexed` knows.
+    /// Lists the target, and reads the label of each backup that neither the catalogue nor
+    /// `is_indexed` knows.
     pub(super) fn read(
         store: &ArchiveStore,
         catalogue: Option<&Catalogue>,
@@ -94,7 +102,7 @@ impl DataFiles {
         self.runs.keys()
     }
 
-    /// The oldest comes first.
+    /// The backups of a timeline, oldest first.
     pub(crate) fn backups_of(&self, timeline: &str) -> Vec<&BackupRecord> {
         let is_own = |it: &&BackupRecord| it.log.iter().any(|log| log.timeline == timeline);
         self.backups.iter().filter(is_own).collect()
@@ -113,7 +121,7 @@ impl DataFiles {
         files
     }
 
-    /// Reads the whole log of a timeline. Returns `None` if it has no backup.
+    /// Builds the index of a timeline by reading its whole log. Returns `None` if it has no backup.
     pub(super) fn index(
         &self,
         store: &ArchiveStore,
@@ -129,11 +137,12 @@ impl DataFiles {
             store.downloads.read_ahead(&store.place, paths.collect());
             for (number, group) in groups {
                 let is_whole = group.is_merged && builder.add(&merged(number))?;
-                // After a merge that failed, the last pieces go further than their merged file.
+                // After a failed merge, the last small files have later entries than their merged
+                // file.
                 if is_whole && groups.keys().next_back() != Some(number) {
                     continue;
                 }
-                // A damaged file stays in the index, or the log would seem to end before it.
+                // Keep a damaged file in the index, or the log would seem to end before it.
                 for piece in group.pieces.iter().map(|piece| one_file(run, *piece)) {
                     if !builder.add(&piece)? && !is_whole {
                         builder.push(&piece);
@@ -197,7 +206,8 @@ impl ArchiveStore {
         DataFiles::read(self, self.catalogue().as_ref(), &|_| false)
     }
 
-    /// The index of a timeline that has ended; `None` if it is lost together with the log.
+    /// Returns the index of a timeline that has ended, rebuilding it if necessary. Returns `None`
+    /// if it is lost together with the log.
     pub(crate) fn index_of_ended(
         &self,
         timeline: &str,
@@ -213,7 +223,8 @@ impl ArchiveStore {
         Ok(self.data_files()?.index(self, timeline)?.filter(|index| index.file_count() > 0))
     }
 
-    /// Like [`Self::index`], for a reader that knows the timeline to exist.
+    /// Like [`Self::index`], but rebuilds a lost index. The caller must know that the timeline
+    /// exists.
     pub(super) fn index_or_rebuilt(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
         match self.index(timeline)? {
             Err(why) if why.is_loss() => Ok(self.data_files()?.index(self, timeline)?.ok_or(why)),
@@ -223,13 +234,15 @@ impl ArchiveStore {
 }
 
 impl ArchiveDamage {
-    /// A file of a newer release is not lost, and nothing may stand in for it.
+    /// Whether the file is missing or damaged. A file from a newer release is not lost, and must
+    /// not be replaced by a rebuilt one.
     pub(crate) fn is_loss(&self) -> bool {
         !matches!(self, Self::File(_, FileDefect::Newer))
     }
 }
 
-/// Says that the data files stand in for a list. A command opens a target several times.
+/// Warns that the data files are used in place of a catalogue or an index. Each warning is logged
+/// only once, because a command opens a target several times.
 pub(super) fn warn_once(why: &str) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if os::lock(&WARNED).insert(why.to_owned()) {
@@ -241,12 +254,12 @@ fn one_file(run: &str, number: u32) -> LogRun {
     LogRun { name: run.to_owned(), files: number..number.saturating_add(1) }
 }
 
-/// The index of a timeline without log files.
+/// Builds the index of a timeline from its backups alone, without any log files.
 fn index_of_backups(timeline: &str, backups: &[&BackupRecord]) -> Option<ArchiveIndex> {
     let (oldest, newest) = (backups.first()?, backups.last()?);
     let bases: Vec<BaseBackup> = backups.iter().filter_map(|it| Some(it.base()?.1)).collect();
     let mut lineage = newest.lineage.clone();
-    // The first change is in the log then, and begins the lineage.
+    // If no backup has a change, the first change is in the log, and the lineage begins with it.
     lineage.is_kept_from_start |= newest.data_version().changed.index == 0;
     let takeover = (!newest.replaces.is_empty()).then(|| TakeoverRecord {
         unix_ms: oldest.taken_at,
@@ -265,7 +278,8 @@ fn index_of_backups(timeline: &str, backups: &[&BackupRecord]) -> Option<Archive
     })
 }
 
-/// What a backup says of itself. A broken connection is an error, or it would hide a timeline.
+/// Reads the label of a backup. A broken connection is an error and not a missing label, because
+/// that could hide a timeline.
 fn label(store: &ArchiveStore, name: &str) -> Result<Option<BackupRecord>, ArchiveError> {
     let Some(file) = store.open(name)? else { return Ok(None) };
     let read = match store.keys.identities.open(file) {

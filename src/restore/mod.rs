@@ -1,61 +1,70 @@
-//! Restores a database from what `backup` and `archive` have stored at a target:
+//! Restores a database from the files that the modules `backup` and `archive` have stored at a
+//! target (a directory, a bucket or a command). It serves the client's commands, such as `restore`
+//! and `verify`, and the restore at a node's start. The writers use its file formats too.
+//!
+//! A target holds these files:
 //!
 //! ```text
 //! 20261218100000_NAME        a backup
-//! NAME.catalogue.json        the list of the backups
-//! NAME.log/timelines         the timelines at this target, one a line
-//! NAME.log/TIMELINE.index    its backups, runs and breaks
+//! NAME.catalogue.json        the catalogue: the list of the backups
+//! NAME.log/timelines         the timelines at this target, one per line
+//! NAME.log/TIMELINE.index    the index: a timeline's backups, runs and breaks
 //! NAME.log/CLUSTER.settings  the users and settings, if the target is encrypted
-//! NAME.log/RUN-00000000      a piece: the entries of one interval
-//! NAME.log/RUN-m-00000000    the entries of up to 64 pieces, which are then removed
-//! NAME.log/TIMELINE.12345    the detached body of entry 12345
+//! NAME.log/RUN-00000000      a small log file: the entries of one upload interval
+//! NAME.log/RUN-m-00000000    a merged log file, which replaces up to 64 small ones
+//! NAME.log/TIMELINE.12345    the detached body (large content) of entry 12345
 //! ```
 //!
-//! A *timeline* is one sequence of entries. A cluster has one, until a takeover or until its data
-//! is set back by hand. A *run* is the series of files that one leader writes. No other node writes
-//! to it, so a leader that was deposed without knowing it cannot overwrite its successor's entries.
-//! A *break* is a load or a gap: the log cannot be replayed across it, so it makes a backup due.
+//! The files in `NAME.log` are the *archive*: the Raft log between the backups. Its terms are:
+//!
+//! * A *timeline* is one sequence of entries. A cluster keeps its timeline until a takeover (a
+//!   manual failover), or until its data is rolled back by hand, for example from a disk image.
+//! * A *run* is the series of files that one leader writes. No other node writes to it, so a leader
+//!   that was deposed without knowing it cannot overwrite its successor's entries.
+//! * A *break* is a load (which replaces the database) or a gap. The log cannot be replayed across
+//!   it, so it makes a new backup due.
 //!
 //! A point-in-time restore has three steps. `archive_set` reads the targets, `planner` chooses an
 //! archive without any I/O, and `rebuild` applies its log to a backup.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `catalogue`, `index`, `log_file` | the formats |
-//! | `location`, `store` | the targets of a configuration; the files of an archive |
-//! | `file_mark`, `loss` | how the daily check knows a file; what it has found lost |
+//! | `catalogue`, `index`, `log_file` | the file formats |
+//! | `location`, `store` | the targets of a configuration; access to an archive's files |
+//! | `file_fingerprint`, `loss` | how the daily check recognises a file; the losses it found |
 //! | `settings_file` | the cluster's settings at an encrypted target |
-//! | `label` | what a backup says of itself |
-//! | `listing` | the backups at a target, also those that its catalogue lacks |
-//! | `stored_files` | which files of an archive the target has |
-//! | `timelines`, `lost_index` | which timelines exist; an index from the data files alone |
-//! | `catalogue_sum`, `zstd_label` | the catalogue's checksum; the label of a backup in zstd |
+//! | `label`, `zstd_label` | the metadata that is embedded in a gzip or zstd backup |
+//! | `listing` | the backups at a target, including those missing from its catalogue |
+//! | `stored_files` | which files of an archive exist at the target |
+//! | `timelines`, `lost_index` | which timelines exist; rebuilding a lost index |
+//! | `catalogue_sum` | the catalogue's checksum |
 //! | `coverage` | the end of an archive, and the spans of time that it can restore |
 //! | `contents` | the backups and the ends of the archives at all targets |
-//! | `descent` | which of these states descends from which; pure |
-//! | `choices`, `start_choice` | the question about diverged timelines; what a name means at a start |
-//! | `rivals` | whether a plain restore would give the leader's state |
+//! | `descent` | which of these states descends from which; no I/O |
+//! | `choices` | asking the user to choose among diverged timelines |
+//! | `start_choice` | which timeline a configured name means when a node starts |
+//! | `divergence` | whether a plain restore would yield the leader's state |
 //! | `closed` | the old logs that need not be read |
 //! | `ancestry` | what a restored database descends from |
 //! | `succession` | which timelines a restore or a takeover has replaced |
-//! | `fetch`, `download` | getting the newest intact backup; unpacking one |
-//! | `checksum` | a sidecar at a target; a catalogue beside a local file |
-//! | `edits` | tells an edited backup from a damaged one |
-//! | `sidecar_attribute` | the sidecar of a backup that a script for `sqlite3` has made |
+//! | `fetch`, `download` | fetching the newest intact backup; unpacking one |
+//! | `checksum` | finding a backup's checksum in a sidecar or a local catalogue |
+//! | `edits` | distinguishing an edited backup from a damaged one |
+//! | `sidecar_attribute` | the sidecar (metadata) of a backup made by a `sqlite3` script |
 //! | `hidden_sidecar` | the same on a file system without extended attributes |
 //! | `downloads` | the cache of one command's downloads |
-//! | `moment`, `zones` | times as people write them; time zones |
-//! | `pins` | named backups that no catalogue lists |
-//! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
+//! | `moment`, `zones` | parsing points in time; time zones |
+//! | `pins` | named backups that retention never deletes |
+//! | `archive_set`, `planner` | reading the archives; choosing one for a point in time |
 //! | `takeover` | opening the timeline from before a takeover |
-//! | `reader`, `rebuild` | finding entries; making the database of a moment |
+//! | `reader`, `rebuild` | finding entries; building the database as of an entry |
 //! | `replaying` | applying entries to a downloaded backup |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `history`, `verify` | the commands of these names |
-//! | `history_answers` | the pages of the history that a node sends |
+//! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
-//! | `emptiness` | telling an empty bucket from one that refuses |
-//! | `error` | why no state is fetched |
+//! | `emptiness` | distinguishing an empty bucket from one that denies access |
+//! | `error` | the errors of choosing and fetching a state |
 
 mod ancestry;
 mod archive_set;

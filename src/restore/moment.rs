@@ -1,4 +1,11 @@
-//! Moments of an archive, and times as people write them.
+//! Points in time for restores and time travel, and the parsing of times as people write them.
+//!
+//! A `Moment` is what the user requests: the latest state, a time, or the state just before a log
+//! entry. A `Point` is the state that the request resolves to.
+//!
+//! The parser accepts forms such as `2026-12-18 10:42`, `yesterday 3pm`, `1 hour ago` and
+//! `@1797586920`. It never guesses: input with two possible meanings, or a time in the future, is
+//! an error that suggests what to write instead.
 
 use std::fmt;
 
@@ -16,10 +23,11 @@ const UNIX_DIGITS: usize = 10;
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
-/// Names the state in a response. Without it, a node may have ignored the moment of the request.
+/// The response header that identifies the state which was used. If it is absent, the node may have
+/// ignored the requested point in time.
 pub(crate) const MOMENT_HEADER: &str = "X-QUORLITE-MOMENT";
 
-/// Names the oldest state in the refusal of an older one.
+/// The response header that identifies the oldest available state when an older one is refused.
 pub(crate) const OLDEST_HEADER: &str = "X-QUORLITE-OLDEST";
 
 /// The state of the database that a user asks for.
@@ -75,7 +83,7 @@ impl Moment {
 }
 
 impl Point {
-    /// Whether the `moment` is this state or a later one.
+    /// Whether `moment` refers to this state or a later one.
     pub(crate) fn reaches(self, moment: Moment) -> bool {
         match moment {
             Moment::Latest => true,
@@ -101,14 +109,15 @@ impl fmt::Display for Point {
     }
 }
 
-/// Formats a time in the local zone. [`parse_time`] reads the result.
+/// Formats a time in the local zone, in a form that [`parse_time`] accepts.
 pub fn local_time(unix_milliseconds: i64) -> String {
     let time = Timestamp::from_millisecond(unix_milliseconds).unwrap_or_default();
     let zone = zones::local().unwrap_or(TimeZone::UTC);
     time.to_zoned(zone).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
 }
 
-/// Parses a past time into milliseconds since 1970. A time without a zone is local.
+/// Parses a time that is not in the future into milliseconds since 1970. A time without a zone is
+/// local.
 pub fn parse_time(text: &str) -> Result<i64, String> {
     read_time(text).map_err(|error| error.to_string())
 }
@@ -171,12 +180,13 @@ fn read_span(text: &str) -> Option<Span> {
     one.map_or_else(|| text.parse(), |rest| format!("1 {rest}").parse()).ok()
 }
 
-/// Whether the text names a day by a word, and no time.
+/// Whether the text is only the name of a day, such as `yesterday`, without a time.
 pub(crate) fn is_day(text: &str) -> bool {
     matches!(named_days(&text.to_ascii_lowercase(), Date::ZERO), Some((_, "")))
 }
 
-/// Parses a text that begins with the name of a day. It never picks one of two meanings.
+/// Parses a text that begins with the name of a day, or returns `None` for any other text. A text
+/// with two possible meanings is an error.
 fn on_named_day(text: &str, today: Date) -> Option<Result<DateTime, TimeError>> {
     let lower = text.to_ascii_lowercase();
     let ([day, other], clock) = named_days(&lower, today)?;
@@ -193,7 +203,8 @@ fn on_named_day(text: &str, today: Date) -> Option<Result<DateTime, TimeError>> 
     })
 }
 
-/// The two days that the first words may mean, which are equal if there is no doubt, and the rest.
+/// Returns the two days that the first words may mean, and the rest of the text. The two days are
+/// equal if the words are unambiguous.
 fn named_days(text: &str, today: Date) -> Option<([Date; 2], &str)> {
     let (is_last, text) = text.strip_prefix("last ").map_or((false, text), |rest| (true, rest));
     let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
@@ -216,7 +227,8 @@ fn named_days(text: &str, today: Date) -> Option<([Date; 2], &str)> {
     Some((days_back.map(|days| today.saturating_sub(Span::new().days(days))), rest.trim()))
 }
 
-/// Parses `10:42`, `9:05:30`, `3pm` or `noon`. A bare number may be meant as an entry.
+/// Parses `10:42`, `9:05:30`, `3pm` or `noon`. A bare number is rejected, because it may be meant
+/// as a log entry.
 pub(crate) fn time_of_day(text: &str) -> Option<Time> {
     let text = text.to_ascii_lowercase().replace("noon", "12pm");
     if text.contains(['+', '-', '[']) {
@@ -234,8 +246,8 @@ pub(crate) fn time_of_day(text: &str) -> Option<Time> {
     format!("{:02}:{rest}", hour % 12 + added).parse().ok()
 }
 
-/// Splits off the name of a zone. Abbreviations are none: `IST` means three zones, and people write
-/// `EST` in summer too.
+/// Splits off the name of a time zone. Abbreviations are not accepted, because `IST` means three
+/// zones and people write `EST` in summer too.
 fn split_zone(text: &str) -> (&str, Option<&str>) {
     let bracketed = text.strip_suffix(']').and_then(|text| text.split_once('['));
     let word = || text.rsplit_once(' ').filter(|(_, name)| name.contains('/') || *name == "UTC");
@@ -266,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_named_day_needs_a_time_and_one_meaning() {
-        // It is a Friday.
+        // The current day in these tests is a Friday.
         for (text, expected) in [
             ("yesterday 9:05", Ok("2026-12-17T09:05:00Z")),
             ("Yesterday at 3 pm", Ok("2026-12-17T15:00:00Z")),

@@ -1,15 +1,17 @@
-//! Pinned backups: named backups that stay at a target until a user removes them.
+//! Pinned backups, or *pins*: named backups that stay at a target until a user removes them. This
+//! file defines their names, and lists, fetches and verifies them.
 //!
-//! A pin is two files that no catalogue and no archive index lists:
+//! A pin consists of two files, which neither the catalogue of backups nor an archive's index
+//! lists:
 //!
 //! ```text
 //! pin-before-upgrade.quorlite.db.gz        the backup, in the same format as scheduled ones
 //! quorlite.db.gz.pin-before-upgrade.json   its record, with the checksum
 //! ```
 //!
-//! Retention only removes files that those lists name. A pin therefore survives every policy, the
-//! loss of the catalogue, and a leader or a `prune` of an older release. For the same reason, a
-//! restore never chooses a pin unless the user names it.
+//! Retention only deletes files that are in those lists. A pin therefore survives every retention
+//! policy, the loss of the catalogue, and a leader or a `prune` of an older release. For the same
+//! reason, a restore never chooses a pin unless the user names it.
 
 use std::fmt;
 use std::path::Path;
@@ -31,7 +33,8 @@ use crate::os::fs::{self, File};
 use crate::storage::durable;
 use crate::util::stop::Stop;
 
-/// Together with the target's own name, it must fit into a file name of 255 bytes.
+/// Limit on the name of a pin. Together with the target's own name, it must fit into a file name of
+/// 255 bytes.
 const NAME_BYTES_MAX: usize = 64;
 
 /// The name of a pin. It is safe in a file name, a URL and a shell command.
@@ -39,15 +42,16 @@ const NAME_BYTES_MAX: usize = 64;
 #[serde(try_from = "String")]
 pub(crate) struct PinName(String);
 
-/// The content of a pin's second file.
+/// The content of a pin's JSON file.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PinRecord {
-    /// The same at all targets that one command has written to.
+    /// Identifies the command that created the pin. It is the same at all targets that the command
+    /// wrote to.
     pub(crate) id: String,
     pub(crate) backup: BackupRecord,
 }
 
-/// A pin in the answer of `GET /backups`.
+/// A pin in the response of `GET /backups`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedPin {
     pub(crate) name: String,
@@ -59,7 +63,8 @@ pub(crate) struct ListedPin {
 }
 
 impl PinName {
-    /// Upper case is refused, because FAT would take `A` and `a` for the same file.
+    /// Validates a name. Upper case is rejected, because FAT would treat `A` and `a` as the same
+    /// file.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let is_valid = text.len() <= NAME_BYTES_MAX
@@ -82,7 +87,7 @@ impl PinName {
         format!("{}.{PIN_PREFIX}{self}.json", backend.name())
     }
 
-    /// `None` if the record is missing, because of a crash, or damaged.
+    /// Returns `None` if the record is damaged, or missing because of a crash.
     fn read_record(&self, backend: &dyn StorageBackend) -> Result<Option<PinRecord>, BackendError> {
         let bytes = optional(backend.read(&self.record_file(backend)))?;
         Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
@@ -131,7 +136,7 @@ impl fmt::Display for PinName {
     }
 }
 
-/// The pins at a target, by name. A target that cannot be listed shows none, because its other
+/// Lists the pins at a target, sorted by name. A failure is only logged, because the target's other
 /// backups can still be used.
 pub(super) fn list(backend: &dyn StorageBackend) -> Vec<ListedPin> {
     try_list(backend).unwrap_or_else(|why| {
@@ -145,7 +150,7 @@ fn try_list(backend: &dyn StorageBackend) -> Result<Vec<ListedPin>, BackendError
         Err(BackendError::Denied(_)) => Vec::new(),
         files => files?.unwrap_or_default(),
     };
-    // A record without its backup is listed too, so that the loss is seen.
+    // A record without its backup is listed too, so that the user sees the loss.
     let name_in = |file: &str| {
         let in_backup = || file.strip_suffix(backend.name())?.strip_suffix('.');
         let in_record =
@@ -202,7 +207,7 @@ pub(crate) fn fetch_pin(
             Err(error) => failures.push(error),
         }
     }
-    // A target may have been away while the name was unpinned and used again.
+    // The ids differ if a target was unavailable while the name was unpinned and used again.
     let mut ids = found.iter().filter_map(|(_, record)| Some(&record.as_ref()?.id));
     if ids.next().is_some_and(|first| ids.any(|id| id != first)) {
         return Err(ArchiveError::Usage(format!(
@@ -228,7 +233,8 @@ pub(crate) fn fetch_pin(
     result
 }
 
-/// Downloads and checks each pin of a target in the directory `scratch`. Returns their number.
+/// Downloads and checks each pin of a target in the directory `temp_dir`. Returns the number of
+/// pins.
 pub(crate) fn verify_pins(
     location: &TargetLocation,
     scratch: &Path,
@@ -267,7 +273,7 @@ fn fetch_from(
     let staged = durable::temporary_path(path);
     let bytes = download_checked(stream, &staged, checksum, &identities, stop)
         .map_err(|unusable| unusable.at(&place))?;
-    // A dry run reports the file's time as that of the backup.
+    // Set the modification time, because a dry run reports it as the time of the backup.
     let taken_at = backup.as_ref().map(|backup| backup.taken_at);
     if let Some(taken_at) = taken_at {
         let time = UNIX_EPOCH + Duration::from_millis(taken_at.unsigned_abs());

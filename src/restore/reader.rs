@@ -1,4 +1,13 @@
-//! Opens the timelines of an archive, and finds the entry of a moment in their log files.
+//! Reads an archive: the backups and the Raft log of one timeline (one cluster's sequence of
+//! entries) at a backup target.
+//!
+//! `Archive` resolves a requested point in time (`Moment`) to a log entry. It starts at the last
+//! backup before that point and walks the log forward. If the leader's clock has stepped back (a
+//! *setback*), a time may occur more than once, so each stretch between setbacks is searched
+//! separately.
+//!
+//! `LogCursor` yields the entries in order. Log files of different leaders may overlap, so it skips
+//! duplicates, and an unreadable file is an error only if no other file has the next entry.
 
 use std::fmt::Display;
 use std::ops::Range;
@@ -17,8 +26,8 @@ use crate::util::clock_record::{ClockRecord, ClockStep, DatedEntry, TimeCrossing
 use crate::util::sort;
 use crate::util::stop::Stop;
 
-/// A cursor reads ahead by this part of the files that it has read, so that a short search fetches
-/// little in vain.
+/// A cursor reads ahead by one file for every this many files that it has read, so that a short
+/// search fetches little that it does not need.
 const READ_PER_AHEAD: usize = 4;
 
 /// One timeline of an archive, as it was when it was opened.
@@ -29,15 +38,17 @@ pub struct Archive {
     pub(super) stop: Stop,
     /// Bytes that a rebuild leaves free. `None` lets it use the whole disk.
     pub(super) reserve: Option<u64>,
-    /// Whether a rebuild builds broken indexes anew, instead of failing.
+    /// Whether a rebuild recreates broken SQLite indexes, instead of failing.
     pub(crate) reindexes: bool,
-    /// Whether it was chosen among several targets.
+    /// Whether the archive was chosen among several targets.
     pub(super) has_other_targets: bool,
-    /// Whether the planner knows that nothing was written between its end and the wanted time.
+    /// Whether the planner knows that nothing was written between the archive's end and the
+    /// requested time.
     pub(super) is_complete: bool,
-    /// The archives at the other targets, each with its state for the wanted moment.
+    /// The archives at the other targets, each with its state for the requested point in time.
     pub(super) fallbacks: Vec<(Point, Archive)>,
-    /// Set if it stands in for a timeline that a takeover began.
+    /// Set if this archive is used in place of a later timeline that began with a takeover (a
+    /// manual failover).
     pub(super) successor: Option<SuccessorTimeline>,
 }
 
@@ -58,7 +69,7 @@ impl Archive {
         }
     }
 
-    /// Keeps its downloads in the cache of a request.
+    /// Makes the archive keep its downloads in the `cache` of a request.
     pub(crate) fn caching(mut self, cache: &Downloads) -> Self {
         self.store.downloads = cache.scoped(self.timeline());
         self
@@ -99,8 +110,8 @@ impl Archive {
         &self.index.timeline
     }
 
-    /// A warning that names the other timelines at this target, if there are any. Each timeline
-    /// numbers its entries by itself, so a number alone may mean the wrong entry.
+    /// Returns a warning that lists the other timelines at this target, if there are any. Each
+    /// timeline numbers its entries independently, so a number alone may mean the wrong entry.
     pub fn others(&self) -> Option<String> {
         let (own, mut others) = (self.timeline(), self.store.timelines().ok()?);
         others.retain(|name| name != own);
@@ -119,9 +130,10 @@ impl Archive {
         point_of(&self.index.bases[0])
     }
 
-    /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
-    /// Fails for a time behind that end, because the archive may lack writes, unless the cluster
-    /// can vouch for it. `was_idle` says whether nothing was written after an entry, up to a time.
+    /// Returns the state at `moment`, and whether the archive ends there. Fails for a time after
+    /// that end, because later writes may be missing from the archive, unless the cluster confirms
+    /// that there were none. `was_idle(entry, time)` returns whether nothing was written after that
+    /// entry up to that time.
     pub(crate) fn locate_confirmed(
         &self,
         moment: Moment,
@@ -144,7 +156,7 @@ impl Archive {
         Ok((point, is_end))
     }
 
-    /// Finds the state at `moment`, and says whether the archive ends there.
+    /// Returns the state at `moment`, and whether the archive ends there.
     pub(super) fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
         let found = match moment {
             Moment::At(time) => self.choose(time, &self.crossings(time)?)?,
@@ -163,7 +175,8 @@ impl Archive {
         &self.index.clock
     }
 
-    /// The refusal of a time that a step of the clock has made unclear.
+    /// Returns the error for a time that a step of the clock has made ambiguous, or `None` for any
+    /// other `moment`.
     pub(super) fn unclear_time(&self, moment: Moment) -> Option<ArchiveError> {
         match moment {
             Moment::At(time) if self.index.clock != ClockRecord::default() => {
@@ -182,12 +195,14 @@ impl Archive {
         chosen.map_err(|why| ArchiveError::Usage(why.describe(self.first().entry, local_time)))
     }
 
-    /// The places at which the dates pass a time. There is one between any two of its setbacks.
+    /// Returns the positions in the log at which the entries' times pass `time`. There is one
+    /// between any two relevant setbacks of the clock.
     fn crossings(&self, time: i64) -> Result<Vec<TimeCrossing>, ArchiveError> {
         let (wanted, mut crossings, mut start) = (self.wanted(time), Vec::new(), 0);
         for setback in wanted.setbacks().filter(|it| it.entry > self.first().entry) {
             let mut found = match self.walk(Moment::At(time), start..setback.entry) {
-                // A lost file from the time of a fast clock must not cost the later moments.
+                // A lost file from the period of a fast clock must not prevent restoring later
+                // times.
                 Err(ArchiveError::Damaged(_))
                     if wanted
                         .skipped_by(setback)
@@ -204,7 +219,8 @@ impl Archive {
             }
             crossings.push(found);
             start = setback.entry;
-            // A box without a clock has a setback at each boot. Their log need not be read.
+            // A host without a real-time clock has a setback at each boot. The log after this one
+            // need not be read.
             if wanted.is_before_corrected(DatedEntry { entry: start, time: setback.to }) {
                 return Ok(crossings);
             }
@@ -213,8 +229,8 @@ impl Archive {
         Ok(crossings)
     }
 
-    /// Whether a step leaves the clock behind no backup of an earlier term. Otherwise the step may
-    /// be the mistake.
+    /// Whether the clock after this step is not behind any backup of an earlier term. Otherwise the
+    /// step itself may be the error.
     fn follows_backups(&self, step: &ClockStep) -> bool {
         self.index
             .bases
@@ -222,7 +238,8 @@ impl Archive {
             .all(|base| base.entry() >= step.first || self.index.date_of(base) <= step.to)
     }
 
-    /// Finds the state at `moment`. Only the times of the `timed` entries count.
+    /// Finds the state at `moment` by reading the log from the last backup before it. Only the
+    /// times of the entries in `timed` are compared.
     fn walk(&self, moment: Moment, timed: Range<u64>) -> Result<TimeCrossing, ArchiveError> {
         let dated = |Point { entry, time }| Some(DatedEntry { entry, time });
         let is_within = |entry: u64, time: Option<i64>| match moment {
@@ -267,7 +284,8 @@ impl Archive {
         Ok(TimeCrossing { last: dated(reached), next: None })
     }
 
-    /// Explains that the log cannot be followed beyond `reached`, and names the nearest states.
+    /// Builds the error for a log that cannot be followed beyond `reached`. It names the nearest
+    /// restorable states.
     pub(super) fn broken_log_error(&self, why: &dyn Display, reached: Point) -> ArchiveError {
         let next = self.index.bases.iter().find(|base| base.entry() > reached.entry);
         let next = next.map(|base| format!(". The next one is {}", self.hint_for(point_of(base))));
@@ -275,13 +293,13 @@ impl Archive {
         ArchiveError::Damaged(format!("{why}. The last good moment is {last}{next}"))
     }
 
-    /// Names a state and the options that give it.
+    /// Describes a state, with the command-line options that restore it.
     pub(super) fn hint_for(&self, point: Point) -> String {
         let timeline = self.others().map(|_| format!("--timeline={} ", self.timeline()));
         format!("{point}: get it with {}--before {}", timeline.unwrap_or_default(), point.entry + 1)
     }
 
-    /// Returns a cursor over the entries behind `entry`.
+    /// Returns a cursor over the entries after `entry`.
     pub(crate) fn after(&self, entry: u64) -> Result<LogCursor<'_>, ArchiveError> {
         // An unreadable file counts as too late. The cursor then starts earlier than it must, and
         // skips the entries up to `entry`.
@@ -296,7 +314,9 @@ impl Archive {
         })
     }
 
-    /// Narrows the files down to the last that `is_early`, given its first entry if it can be read.
+    /// Narrows the positions of the log files down to the last file for which `is_next_read_stale`
+    /// holds. `is_next_read_stale` receives the file's first entry, or `None` if the file cannot be
+    /// read.
     pub(super) fn bisect(
         &self,
         is_early: &dyn Fn(Option<u64>) -> bool,
@@ -305,7 +325,8 @@ impl Archive {
         while files.len() > 1 {
             let middle = files.start.midpoint(files.end);
             let first = match self.store.summary(&self.index, middle) {
-                // Lifecycle rules move the oldest files, and later states must not depend on them.
+                // Lifecycle rules move the oldest files to cold storage, and later states must not
+                // depend on them.
                 Err(_) if self.store.is_cold(&self.index, middle) => Some(0),
                 found => found?.ok().map(|file| file.first),
             };
@@ -360,7 +381,7 @@ impl Archive {
     }
 }
 
-/// Adds the backups that an index lacks because it is older than they are.
+/// Adds the backups that are missing from an index because they were taken after it was saved.
 pub(super) fn add_later_backups<'c>(
     index: &mut ArchiveIndex,
     backups: impl Iterator<Item = &'c catalogue::BackupRecord>,
@@ -381,22 +402,23 @@ pub(super) fn point_of(base: &BaseBackup) -> Point {
     Point { entry: base.entry(), time: base.time }
 }
 
-/// Reads entries in order, each once, a file at a time.
+/// Reads entries in order and without duplicates, one file at a time.
 pub(crate) struct LogCursor<'a> {
     archive: &'a Archive,
     position: usize,
-    /// The files from the first one up to the last that was read ahead.
+    /// The positions from the cursor's first file up to the last file that was read ahead.
     fetched: Range<usize>,
     /// The last entry that was returned.
     last: u64,
-    /// Why a file was skipped. It matters only if no later file has the next entry.
+    /// The reason why a file was skipped. It matters only if no later file has the next entry.
     damage: Option<ArchiveDamage>,
-    /// The same for a file in cold storage, which is no damage.
+    /// Like `damage`, for a file that is in cold storage and not damaged.
     cold: Option<ArchiveError>,
 }
 
 impl LogCursor<'_> {
-    /// Returns the next entries, or why they are missing. `None` at the end of the archive.
+    /// Returns the next entries, or the reason why they are missing. Returns `None` at the end of
+    /// the archive.
     pub(crate) fn next(&mut self) -> Result<Option<OrDamage<Vec<Entry>>>, ArchiveError> {
         let Archive { store, index, stop, .. } = self.archive;
         while self.position < index.file_count() {
@@ -410,7 +432,7 @@ impl LogCursor<'_> {
                 matches!(file, Ok(Ok(file)) if file.last <= self.last)
             };
             let found = match store.entries(index, self.position - 1) {
-                // The files before a change of keys must not be needed for the states after it.
+                // Files from before a change of keys must not be required for the states after it.
                 Err(why) if why.is_locked() && is_behind() => continue,
                 Err(why) if self.cold.is_none() && store.is_cold(index, self.position - 1) => {
                     self.cold = Some(why);
@@ -445,7 +467,8 @@ impl LogCursor<'_> {
         Ok(is_cut.then(|| Err(self.why_missing())))
     }
 
-    /// Whether the daily check has recorded that this lost file had no entry behind the cursor.
+    /// Whether the daily check has recorded this file as lost, with no entry after the cursor's
+    /// position.
     fn has_passed_loss(&self, position: usize) -> bool {
         let Archive { store, index, .. } = self.archive;
         let mut losses = index.check.iter().flat_map(|check| &check.losses);
@@ -463,7 +486,7 @@ impl LogCursor<'_> {
         store.downloads.read_ahead(&store.place, names.map(|name| store.path(&name)).collect());
     }
 
-    /// Says why the next entry is not there.
+    /// Returns the reason why the next entry is missing.
     pub(crate) fn why_missing(&self) -> ArchiveDamage {
         let index = &self.archive.index;
         if self.last < index.expired {

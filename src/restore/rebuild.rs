@@ -1,4 +1,12 @@
-//! Makes the database of a moment: the newest intact backup before it, plus the log up to it.
+//! The last step of a point-in-time restore: builds the database as of one log entry.
+//!
+//! It downloads the newest intact backup up to that entry, applies the archived Raft log to it, and
+//! checks the result with SQLite. A damaged backup is skipped in favour of an older one, with a
+//! longer replay. The same code verifies an archive, by checking that one backup plus the log
+//! reproduces the next backup.
+//!
+//! All work happens in a temporary directory. Failures of the local disk are reported as
+//! `ArchiveError::Local`, so that they are never mistaken for damage of the archive.
 
 use std::fmt::Display;
 use std::io;
@@ -31,11 +39,11 @@ pub enum Step {
     Reached(Point),
 }
 
-/// The database of a moment.
+/// A rebuilt database.
 pub(crate) struct BuiltState {
     pub(crate) path: PathBuf,
     file: CheckedFile,
-    /// Whether the cluster enforced foreign keys then.
+    /// Whether the cluster enforced foreign keys in that state.
     pub(crate) has_foreign_keys: bool,
 }
 
@@ -46,8 +54,8 @@ impl Archive {
         Self { reserve: Some(bytes), ..self }
     }
 
-    /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
-    /// folder `scratch`. The caller removes that folder, also after an error.
+    /// Builds, checks and syncs the database as of `entry` in the empty directory `temp_dir`, and
+    /// returns the path of its file. The caller removes that directory, even after an error.
     pub(crate) fn build(
         &self,
         entry: u64,
@@ -73,7 +81,8 @@ impl Archive {
         scratch: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<BuiltState, ArchiveError> {
-        // Errors must not recommend a backup that has just failed.
+        // Keep a copy of the archive without the failed backups, so that errors do not recommend
+        // one of them.
         let (mut unusable, mut sound) = (None, self.clone());
         for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
             if let Some(why) = unusable.take() {
@@ -95,8 +104,9 @@ impl Archive {
         Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
     }
 
-    /// Builds the newest state from the newest backup, and proves that backup if the log leads to
-    /// it. Returns the backup, the state, and the older backup of the proof.
+    /// Builds the newest state from the newest backup, and also verifies that backup if the log
+    /// leads to it from an older one. Returns the name of the newest backup, the newest state, and
+    /// the name of that older backup.
     pub(crate) fn verify(
         &self,
         scratch: &Path,
@@ -108,7 +118,7 @@ impl Archive {
         self.follow(&mut replay, end.entry, scratch, &mut drop)?;
         self.finish(replay)?;
         clear_folder(scratch)?;
-        // The log that leads to the newest backup may still be on its way.
+        // The log that leads to the newest backup may not be uploaded yet.
         let archived = self.archived()?;
         let pair = self.index.provable(archived).next();
         let proven = pair.map(|pair| self.prove(pair, scratch).map(|()| pair[0].name.clone()));
@@ -120,11 +130,12 @@ impl Archive {
     /// The last entry of the log files.
     fn archived(&self) -> Result<u64, ArchiveError> {
         let Some(position) = self.index.file_count().checked_sub(1) else { return Ok(0) };
-        // A piece may have been merged meanwhile. Damage has been found by now.
+        // A small file may have been merged meanwhile. Real damage would already have been
+        // reported.
         Ok(self.store.summary(&self.index, position)?.map_or(u64::MAX, |file| file.last))
     }
 
-    /// Checks that the backup `old` and the log give the pages of the backup `new`.
+    /// Checks that the backup `old` plus the log gives the pages of the backup `new`.
     pub(crate) fn prove(
         &self,
         [old, new]: &[BaseBackup; 2],
@@ -142,7 +153,7 @@ impl Archive {
         Err(ArchiveError::Damaged(format!("{old} and the log do not give the database of {new}")))
     }
 
-    /// Downloads a backup and opens it for entries.
+    /// Downloads a backup and opens it so that entries can be applied.
     fn begin(&self, base: &BaseBackup, scratch: &Path) -> ArchiveLookup<ReplayedBackup> {
         let Some(stream) = self.store.open(&base.name)? else {
             return Ok(Err(ArchiveDamage::MissingBackup(base.name.clone())));
@@ -175,7 +186,8 @@ impl Archive {
             let mut entries =
                 entries.map_err(|why| self.broken_log_error(&why, replay.reached()))?;
             entries.retain(|entry| entry.id.index <= last);
-            // One body at a time is on the disk.
+            // Split after each entry with a detached body, so that only one body at a time is on
+            // the disk.
             for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
             {
                 let body = self.fetch_body(&part[part.len() - 1], scratch)?;
@@ -199,7 +211,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Looks ahead, because nothing can stop an entry or a checkpoint that has begun.
+    /// Checks the free space in advance, because an entry or a checkpoint cannot be stopped once it
+    /// has begun.
     fn check_disk_space(
         &self,
         replay: &mut ReplayedBackup,
@@ -208,20 +221,22 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let Some(reserve) = self.reserve else { return Ok(()) };
         let body = body.and_then(|path| fs::metadata(path).ok()).map_or(0, |found| found.len());
-        // A body may go into the WAL, and from there into the database.
+        // A body may be written twice: into the WAL, and from there into the database.
         let needed = reserve.saturating_add(2 * body + replay.pending_bytes().map_err(local)?);
         let free = os::make_room(scratch, needed)?;
         if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
     }
 
-    /// Downloads the file that an entry needs, if it needs one.
+    /// Downloads and checks the detached body of an entry (its content, stored as a separate file),
+    /// and returns its path. For an entry without one, the inner result is `ArchiveDamage::Load`.
     pub(super) fn fetch_body(&self, entry: &Entry, scratch: &Path) -> ArchiveLookup<PathBuf> {
         let Some(sha256) = body_of(entry) else { return Ok(Err(ArchiveDamage::Load)) };
         let name = self.store.body_path(self.timeline(), entry.id.index);
         let Some(mut stream) = self.store.open(&name)? else {
             return Ok(Err(ArchiveDamage::File(name, FileDefect::Missing)));
         };
-        // Unpacking is a step of its own, so that a broken connection is not taken for damage.
+        // Download first and decompress afterwards, so that a broken connection is not mistaken for
+        // damage.
         let (packed, path) = (scratch.join("packed"), scratch.join("body"));
         io::copy(&mut stream, &mut File::create(&packed)?).map_err(|error| {
             let why = format!("cannot fetch {name}: {error}");
@@ -249,7 +264,7 @@ impl Archive {
         let (database, mut file) = replay.finish().map_err(local)?;
         file.release();
         let verdict = load::examine(&database, self.stop.goes_on());
-        // The archive is not to blame for this disk.
+        // Check the local file first, so that a failure of this disk is not blamed on the archive.
         file.verify().map_err(local)?;
         let checked = verdict.and_then(|verdict| {
             if self.reindexes && verdict.index_damage.is_some() {

@@ -1,7 +1,8 @@
-//! Applies the log to a downloaded backup.
+//! Applies archived Raft entries to a downloaded backup, for `rebuild`.
 //!
-//! Changed pages go straight into the file. SQLite takes over at the first entry that needs it,
-//! such as the SQL in the log of an old release.
+//! Most entries hold changed pages, which are written straight into the file. At the first entry
+//! that needs SQLite, such as SQL in the log of an old release, the file is opened with the
+//! database engine (`Replay`), which then applies all remaining entries.
 
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -20,12 +21,13 @@ use crate::storage::checked_file::{CheckedFile, TemporaryDamage};
 pub(super) struct ReplayedBackup {
     path: PathBuf,
     file: PatchedFile,
-    /// Set once SQLite has taken over.
+    /// Set once the database engine has taken over from `file`.
     replay: Option<Replay>,
 }
 
 impl ReplayedBackup {
-    /// Opens the backup at `path`, which was taken at `time`. It works in that file's folder.
+    /// Opens the backup at `path`, which was taken at `time`. Working files are created in the same
+    /// directory.
     pub(super) fn open(
         path: &Path,
         file: CheckedFile,
@@ -37,7 +39,7 @@ impl ReplayedBackup {
         Ok(Self { path: path.to_owned(), file, replay: None })
     }
 
-    /// Applies the next entries. After an error, only [`Self::reached`] is of use.
+    /// Applies the next entries. After an error, only [`Self::reached`] may still be used.
     pub(super) fn apply(&mut self, entries: &[Entry], body: BodyOf<'_>) -> Result<(), Unapplied> {
         for (count, entry) in entries.iter().enumerate() {
             if self.replay.is_some() || !self.patch(entry, body)? {
@@ -48,7 +50,7 @@ impl ReplayedBackup {
         Ok(())
     }
 
-    /// Returns false if the entry needs SQLite.
+    /// Writes the entry's pages into the file. Returns false if the entry needs SQLite.
     fn patch(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<bool, Unapplied> {
         let (stamp, pages) = match entry.command().map(Command::decode).transpose() {
             Ok(Some(Command { stamp, work: Work::Pages(pages) })) => (stamp, pages),
@@ -70,10 +72,10 @@ impl ReplayedBackup {
         Unapplied::check(written.as_slice()).map(|()| written.is_some())
     }
 
-    /// Closes the database, which then stands alone.
+    /// Closes the database, and returns it as a single self-contained file.
     pub(super) fn finish(self) -> io::Result<(PathBuf, CheckedFile)> {
         let Some(mut replay) = self.replay else { return Ok((self.path, self.file.finish()?)) };
-        // The new checksums come from the file, so the old ones must prove it first.
+        // The new checksums are computed from the file, so verify it against the old ones first.
         if !replay.is_sound() {
             return Err(io::Error::other(TemporaryDamage(self.path.with_file_name(""))));
         }
@@ -119,6 +121,7 @@ impl ReplayedBackup {
     }
 }
 
+/// Classifies an I/O error as a failure of the local disk or as an unreadable entry.
 fn unapplied(error: &io::Error) -> Unapplied {
     let is_damage = matches!(error.get_ref(), Some(inner) if inner.is::<TemporaryDamage>());
     if is_damage || error.raw_os_error().is_some() {

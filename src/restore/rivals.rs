@@ -1,7 +1,13 @@
-//! Tells a leader whether a plain restore from a target would give its own state.
+//! Checks, for a leader, whether a plain restore from its target would yield the leader's own
+//! state.
 //!
-//! It reads the target as a restore does, and asks the same ranking. A leader may lack the key of
-//! the log. Then any entry of another log counts as a write, unless a claim has covered it.
+//! That is not so if the target also holds another timeline (a series of states of one cluster)
+//! that outranks the leader's or has diverged from it, for example after a second cluster has
+//! written there. The operator should learn this before a restore is needed.
+//!
+//! The check reads the target as a restore does, and uses the same ranking from `descent`. A leader
+//! may not have the key to decrypt the logs. Any entry of another log then counts as a write,
+//! unless a *claim* (a record that one timeline replaces another up to some entry) covers it.
 
 use std::collections::BTreeSet;
 
@@ -20,27 +26,27 @@ use crate::os;
 use crate::raft::EntryId;
 use crate::util::stop::Stop;
 
-/// What a leader knows of its own cluster.
+/// What a leader knows about its own cluster.
 pub(crate) struct LiveState {
     pub(crate) version: DataVersion,
-    /// The archive that it writes at the target.
+    /// The name of the archive that the leader writes at the target.
     pub(crate) timeline: Option<String>,
-    /// The clusters from which it has taken over.
+    /// The clusters that this one has replaced by takeovers (manual failovers).
     pub(crate) replaces: Vec<String>,
 }
 
-/// Why a plain restore would not give the live state.
+/// Describes the timeline that keeps a plain restore from yielding the live state.
 pub(crate) struct Rivals {
-    /// Whether the restore would ask. Otherwise it would take the other timeline.
+    /// Whether the restore would ask the user to choose. Otherwise it would use the other timeline.
     pub(crate) would_ask: bool,
-    /// The other timeline, or of several the one that was stored last.
+    /// The name of the other timeline. If there are several, it is the one that was stored last.
     pub(crate) name: String,
     pub(crate) has_log: bool,
-    /// Whether that is the cluster's own, from before its data was set back.
+    /// Whether the other timeline is the cluster's own, from before its data was rolled back.
     pub(crate) is_set_back: bool,
-    /// Its last write and its size, in words.
+    /// A description of the other timeline's last write and size.
     pub(crate) end: String,
-    /// A backup with these claims and this sign of life would be the newest.
+    /// A backup with these `claims` and this `alive_at` would rank as the newest.
     pub(crate) claims: Lineage,
     pub(crate) alive_at: Option<u64>,
 }
@@ -50,7 +56,7 @@ impl LiveState {
         self.version.continues(&state.data_version, state.backup.is_left)
     }
 
-    /// Whether it has all writes of a state.
+    /// Whether the live cluster has all writes of `state`.
     fn holds(&self, state: &StoredState) -> bool {
         let version = &state.data_version;
         self.is_own(state)
@@ -61,8 +67,9 @@ impl LiveState {
     }
 }
 
-/// `known` is the catalogue, if the nodes keep it. `live` is called after the target was read, so
-/// that has no later write of this cluster.
+/// Returns `None` if a plain restore would yield the live state. `known` is the catalogue, if it is
+/// stored on the nodes. `live` is called after the target has been read, so that the target cannot
+/// hold a later write of this cluster.
 pub(crate) fn find_rivals(
     (mut location, known): (TargetLocation, Option<Catalogue>),
     live: &dyn Fn() -> LiveState,
@@ -76,7 +83,8 @@ pub(crate) fn find_rivals(
     if (closed.is_empty() || contents.is_decided()) && judge(&contents, &state).is_none() {
         return Ok(None);
     }
-    // The second reading also gets over a backup that was stored during the first.
+    // Read again without skipping any log. This also corrects for a backup that was stored during
+    // the first read.
     location.skipped.clear();
     let listed = LogEnds::list(&location, stop);
     let (mut contents, state) = read(&location, known, &closed, live, stop)?;
@@ -116,7 +124,7 @@ fn read(
     Ok((TargetContents { states, ..contents }, live))
 }
 
-/// The last entry of the last file that has a request. Other entries change no data.
+/// The last entry of the last log file that contains a request. Other entries change no data.
 fn last_request(archive: &Archive) -> Result<u64, ArchiveError> {
     for position in (0..archive.index.file_count()).rev() {
         if let Ok(file) = archive.store.summary(&archive.index, position)?
@@ -128,7 +136,7 @@ fn last_request(archive: &Archive) -> Result<u64, ArchiveError> {
     Ok(0)
 }
 
-/// Whether a restore or a takeover has got the log with this `end` up to an entry.
+/// Whether a restore or a takeover has received the log that ends with `end`, up to `entry`.
 fn has_passed_on(contents: &TargetContents, end: &StoredState, entry: u64) -> bool {
     let version = &end.data_version;
     let mut range = version.term_range();
@@ -139,7 +147,7 @@ fn has_passed_on(contents: &TargetContents, end: &StoredState, entry: u64) -> bo
         || contents.states.iter().any(|it| it.data_version.has_loaded(&version.cluster, range))
 }
 
-/// The state that a restore of a timeline gives.
+/// The state that a restore of this timeline would yield.
 fn restored<'s>(timeline: &TimelineStates<'s>) -> &'s StoredState {
     timeline.0.iter().copied().find(|state| !state.is_missing).unwrap_or(timeline.head())
 }
@@ -149,7 +157,7 @@ fn judge(contents: &TargetContents, live: &LiveState) -> Option<Rivals> {
     let (own, others): (Vec<_>, Vec<_>) =
         TimelineStates::all(&contents.states).into_iter().partition(|it| live.is_own(restored(it)));
     if let [only] = &top[..] && live.holds(restored(only))
-        // An older state of another cluster is as good only if this one has written nothing.
+        // An older state of another cluster is equivalent only if this cluster has written nothing.
         && own.iter().all(|it| live.is_own(restored(only)) || it.is_idle_restore_of(only) || it.head().data_version.changed.index == 0)
     {
         return None;

@@ -1,7 +1,11 @@
-//! The file in which an encrypted target keeps a cluster's settings, and finding the right one.
+//! The file in which an encrypted target stores a cluster's settings, so that a restore can bring
+//! back the users, named settings and backup targets, which are not part of the database.
 //!
-//! Each cluster has its own file, so a new cluster cannot hide the settings of a lost one. Age
-//! proves no sender: whoever can write the target and knows the public key can make such a file.
+//! Each cluster has a separate file, so a new cluster cannot overwrite the settings of a lost one.
+//! `StoredSettings::find` chooses the right file for a restore.
+//!
+//! The file holds secrets, so it is never stored unencrypted. Note that age does not authenticate
+//! the sender: anyone who can write to the target and knows the public key can create such a file.
 
 use std::collections::BTreeMap;
 
@@ -24,31 +28,31 @@ use crate::util::streams;
 
 pub(crate) const SETTINGS_FORMAT: u64 = 1;
 
-/// The cluster state, and a large users file beside it.
+/// Limit on the file. It is enough for the cluster state plus a large users file.
 const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
 
-/// What a new cluster is told after a restore that has found no settings.
+/// The message for a new cluster after a restore that has found no settings.
 pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets did not come \
     back, because the target holds none. Only an encrypted one does. Set them again";
 
-/// What a cluster is told if it has loaded tables whose foreign keys it ignores.
+/// The message for a cluster that has loaded tables whose foreign keys it does not enforce.
 pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
     not enforce them, so no DELETE cascades. If you rely on them, run: quorlite execute 'PRAGMA \
     foreign_keys=ON'";
 
-/// It holds hashes and the keys of buckets.
+/// The content of the file. It includes password hashes and the credentials of buckets.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StoredSettings {
     pub(crate) version: u64,
     pub(crate) cluster: String,
-    /// Orders the files of one cluster at several targets.
+    /// The Raft index of these settings. It orders the files of one cluster at several targets.
     pub(crate) entry: u64,
     pub(crate) unix_ms: i64,
     pub(crate) foreign_keys: bool,
-    /// The cluster's records, with those of removed users.
+    /// The users in the cluster state, including the records of removed users.
     pub(crate) users: BTreeMap<String, Value>,
-    /// The users of the leader's file.
+    /// The users in the leader's users file.
     pub(crate) file_users: BTreeMap<String, Value>,
     pub(crate) values: NamedValues,
     pub(crate) targets: Vec<Value>,
@@ -59,14 +63,14 @@ impl StoredSettings {
         store.remove_list(&file_name(cluster))
     }
 
-    /// Returns the checksum of the stored file.
+    /// Stores the settings, and returns the checksum of the stored file.
     pub(crate) fn write(&self, store: &ArchiveStore) -> Result<Option<u32>, ArchiveError> {
         assert!(store.keys.recipients.is_some(), "settings are never stored in clear");
         let path = store.path(&file_name(&self.cluster));
         store.put_body(&path, json!(self).to_string().as_bytes()).map(|mark| mark.crc32c)
     }
 
-    /// The checksum of a cluster's file, if there is one. That needs no key.
+    /// The checksum of a cluster's file, if it exists. This needs no decryption key.
     pub(crate) fn checksum(store: &ArchiveStore, cluster: &str) -> Option<u32> {
         let file = store.open(&store.path(&file_name(cluster))).ok()??;
         Some(crc32c::crc32c(&streams::start(file, BYTES_MAX).ok()?))
@@ -78,7 +82,8 @@ impl StoredSettings {
         Some(cluster)
     }
 
-    /// Reads the newest settings of a cluster. It fails only if no target gives any.
+    /// Reads the newest settings of a cluster. An error at one target is returned only if no other
+    /// target has settings.
     pub(crate) fn read(
         locations: &[TargetLocation],
         cluster: &str,
@@ -100,9 +105,9 @@ impl StoredSettings {
         Ok(found.into_iter().max_by_key(|it| (it.entry, it.unix_ms)))
     }
 
-    /// The settings for a restore with this `ancestry`. Unless the timeline `is_named`, the clusters
-    /// that have taken its place count too. An old moment must not bring back a user whom one of
-    /// them has removed.
+    /// Finds the settings for a restore with this `ancestry`. Unless the timeline `is_named` by the
+    /// user, the settings of the clusters that have replaced it are preferred, because restoring an
+    /// old point in time must not bring back a user whom one of them has removed.
     pub(crate) fn find(
         locations: &[TargetLocation],
         ancestry: &Lineage,
@@ -111,10 +116,11 @@ impl StoredSettings {
     ) -> Result<Option<Self>, ArchiveError> {
         let cluster = Self::cluster_of(ancestry).unwrap_or_default();
         let mut newest = Self::read(locations, cluster, stop)?;
-        // A cluster that ended just after its first backup has stored none of its own.
+        // A cluster that ended just after its first backup has stored no settings, so try the
+        // clusters that it was restored from.
         for (source, _) in ancestry.ancestors.iter().filter_map(Ancestor::as_source) {
             if newest.is_none() && source != cluster {
-                // Without the right to list, a missing file is an error.
+                // Without the permission to list, a missing file is reported as denied.
                 newest = Self::read(locations, source, stop)
                     .or_else(|why| if why.is_locked() { Ok(None) } else { Err(why) })?;
             }
@@ -125,7 +131,7 @@ impl StoredSettings {
         let first = newest.as_ref().map_or(cluster, |it| &it.cluster).to_owned();
         for successor in successors(locations, &first, stop) {
             let Some(mut later) = Self::read(locations, &successor, stop)? else { continue };
-            // It may have been restored without the settings.
+            // The successor may have been restored without the settings, so keep the earlier users.
             for (name, user) in newest.map(|it| it.users).unwrap_or_default() {
                 later.users.entry(name).or_insert(user);
             }
@@ -148,7 +154,7 @@ impl StoredSettings {
         }
         let name = format!("{}{LOG}/{}", backend.name(), file_name(cluster));
         let file = match backends::optional(backend.get(&name)) {
-            // Without the right to list, a bucket refuses a missing file too.
+            // Without the permission to list, a bucket also denies access to a missing file.
             Err(BackendError::Denied(why)) => return Err(ArchiveError::Locked(why)),
             file => file?,
         };
@@ -173,8 +179,9 @@ impl StoredSettings {
         serde_json::from_slice(bytes).ok()
     }
 
-    /// Takes out what would make a drill write to the systems of production, and says how to start
-    /// it. `source` is the client's options that name the target and the key.
+    /// Removes the settings that would make a restore drill write to production systems (CDC and
+    /// backup targets), and returns advice on how to enable them. `source` holds the client's
+    /// options for the target and the key.
     pub(crate) fn take_outputs(&mut self, source: &Advice) -> Vec<String> {
         let mut advice = Vec::new();
         if self.values.remove(Setting::CDC.name).is_some() {
@@ -206,7 +213,8 @@ fn has_archive(location: &TargetLocation, stop: &Stop) -> bool {
     !location.lacks_log && location.store(stop).is_ok_and(has_timelines)
 }
 
-/// The states at the targets. It has none unless a catalogue names another cluster than this one.
+/// Returns the states at the targets, or an empty list unless a catalogue has a backup of another
+/// cluster than `cluster`.
 fn states_if_shared(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<StoredState> {
     let mut catalogues = locations.iter().filter_map(|it| it.store(stop).ok()?.catalogue());
     if !catalogues.any(|all| all.records.iter().any(|it| it.cluster() != cluster)) {
@@ -215,7 +223,7 @@ fn states_if_shared(locations: &[TargetLocation], cluster: &str, stop: &Stop) ->
     TargetContents::at(locations, stop).states
 }
 
-/// The clusters that have taken the place of this one, the oldest first.
+/// Returns the clusters that have replaced `cluster`, oldest first.
 fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<String> {
     let states = states_if_shared(locations, cluster, stop);
     let all = TimelineStates::all(&states);
@@ -228,7 +236,8 @@ fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<S
     later.iter().map(|it| it.head().data_version.cluster.clone()).collect()
 }
 
-/// When another cluster last wrote to a target at which this `cluster` has nothing yet.
+/// Returns the time at which another cluster last wrote to this target, if `cluster` has stored
+/// nothing there yet.
 pub(crate) fn last_foreign_write(location: TargetLocation, cluster: &str) -> Option<i64> {
     let states = states_if_shared(&[location], cluster, &Stop::default());
     if states.iter().any(|it| it.data_version.cluster == cluster) {

@@ -1,9 +1,10 @@
-//! Stores the sidecar of a backup in an extended attribute of the backup itself.
+//! Stores the sidecar of a backup (its JSON metadata, with a checksum) in an extended attribute of
+//! the backup itself.
 //!
-//! A script for `sqlite3` expects `.backup` to leave exactly one file. The next backup still needs
-//! the sidecar, to prove that it may overwrite that file. An attribute is invisible, and follows
-//! the file through a rename. On a file system without attributes, the client writes a hidden file
-//! instead (see `hidden_sidecar`).
+//! A script for `sqlite3` expects `.backup` to leave exactly one file. However, the next backup
+//! still needs the sidecar to verify that it may overwrite that file. An attribute is invisible,
+//! and follows the file through a rename. On a file system without attributes, the client writes a
+//! hidden file instead (see `hidden_sidecar`).
 
 use std::path::Path;
 

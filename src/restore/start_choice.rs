@@ -1,7 +1,10 @@
-//! Decides which timeline a start restores, if its configuration names no moment.
+//! Decides which timeline a node restores at its start, if `-auto-restore` specifies no point in
+//! time.
 //!
-//! That configuration stays for years, and a box without a lasting disk reads it at each boot. So
-//! the name in it means that timeline and what continues it.
+//! A configuration may name a timeline (a series of states of one cluster) to resolve a divergence.
+//! That configuration then stays for years, and a host without a persistent disk reads it at each
+//! boot, although each restore begins a new timeline. Taking the name literally would lose all
+//! writes since the first boot. The name therefore means that timeline and whatever continues it.
 
 use super::choices::{TimelineOptions, diverged_error};
 use super::closed::closed_logs;
@@ -13,7 +16,8 @@ use crate::db::lineage::Ancestor;
 use crate::util::stop::Stop;
 
 impl TimelineOptions {
-    /// Like [`Self::for_start`]. It lets the locations skip their closed logs where that is safe.
+    /// Like [`Self::for_start`], but also makes `locations` skip the old logs that cannot be the
+    /// newest (see `closed`), where that is safe.
     pub(crate) fn for_start_at_end(
         self,
         locations: &mut [TargetLocation],
@@ -26,7 +30,8 @@ impl TimelineOptions {
         }
         if narrowed.iter().any(|location| !location.skipped.is_empty()) {
             let contents = TargetContents::at(&narrowed, stop);
-            // Without the end of its log, only a note shows what continues a timeline.
+            // If a log is skipped, only the choice that is recorded in a lineage shows which
+            // timeline continues the named one.
             let is_noted = self.timeline.as_deref().map(Ancestor::choice).is_none_or(|choice| {
                 descent::top_ranked(&contents.states)
                     .iter()
@@ -70,7 +75,7 @@ impl TimelineOptions {
                 let timeline = (top.len() > 1).then(|| only.name());
                 return Ok(Self { timeline, is_old_choice: true, ..self.clone() });
             }
-            // A later choice has given it up.
+            // A later choice by the user has abandoned this timeline, so ask again.
             [_] => line.extend(top),
             _ => {}
         }

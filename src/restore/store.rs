@@ -1,4 +1,13 @@
-//! Reads and writes the files of an archive at a target.
+//! Reads and writes the files of an archive (the Raft log at a backup target). Both the leader's
+//! archiver and all readers go through `ArchiveStore`, which adds file names, checksums and
+//! encryption to a storage backend. The module comment of `restore` shows the layout.
+//!
+//! Failures are reported on two levels. An `ArchiveError` ends the operation, for example because
+//! the target does not respond. An `ArchiveDamage` concerns one missing or damaged file, for which
+//! other files may compensate.
+//!
+//! Reading does not require the target to list its files. The index of a timeline may be behind, so
+//! later log files are found by trying their names.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -23,22 +32,24 @@ use crate::util::streams;
 /// The file that lists the timelines. It is plain text, so that an operator can repair it.
 pub(crate) const TIMELINES: &str = "timelines";
 
-/// A run ends where this many files in a row are missing. So a lost file is not taken for the end.
+/// A run (one leader's series of log files) ends where this many consecutive files are missing, so
+/// that a single lost file is not mistaken for the end.
 const MISSING_MAX: u32 = 3;
 
-/// An index is read this often at most while its leader merges the pieces that are being counted.
+/// Maximum number of times that an index is read again because the leader merged the small files
+/// that were being counted.
 const INDEX_ATTEMPTS: u32 = 20;
 
-/// Why an archive cannot give what was asked for. Each variant holds a sentence.
+/// The reason why a request to an archive failed. Each variant holds the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ArchiveError {
-    /// A file is encrypted, and no identity opens it.
+    /// A file is encrypted, and none of the secret keys decrypts it.
     #[error("{0}")]
     Locked(String),
-    /// The configuration or the moment is wrong.
+    /// The configuration or the requested point in time is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The target does not answer. The archive may be intact.
+    /// The target does not respond. The archive may be intact.
     #[error("{0}")]
     Target(String),
     /// A part of the archive is missing or damaged.
@@ -49,7 +60,8 @@ pub(crate) enum ArchiveError {
     Local(String),
 }
 
-/// Why the archive lacks something, although the target answers. Other files may make up for it.
+/// The reason why a part of the archive is unavailable although the target responds. Other files
+/// may compensate for it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ArchiveDamage {
     #[error("{0} {1}")]
@@ -70,15 +82,15 @@ pub(crate) enum ArchiveDamage {
 
 pub(crate) type OrDamage<T> = Result<T, ArchiveDamage>;
 
-/// The outer error ends the work. The inner one concerns only what was looked for.
+/// The outer error ends the operation. The inner error concerns only the file that was requested.
 pub(crate) type ArchiveLookup<T> = Result<OrDamage<T>, ArchiveError>;
 
-/// The archive's folder at a target.
+/// The archive's directory at a target.
 #[derive(Clone)]
 pub(crate) struct ArchiveStore {
     pub(super) place: Arc<dyn StorageBackend>,
     pub(super) downloads: Downloads,
-    /// The timelines that are not opened; see `closed`.
+    /// The timelines that are not opened, because they cannot be the newest; see `closed`.
     pub(super) skipped: BTreeSet<String>,
     pub(crate) keys: EncryptionKeys,
     pub(crate) is_append_only: bool,
@@ -99,7 +111,7 @@ impl ArchiveStore {
         Ok(Self { place, downloads, skipped, keys, is_append_only, removes, removals })
     }
 
-    /// How often [`Self::remove`] has succeeded.
+    /// The number of files that [`Self::remove`] has removed or counted.
     pub(crate) fn removals(&self) -> usize {
         self.removals.load(Ordering::Relaxed)
     }
@@ -137,7 +149,7 @@ impl ArchiveStore {
     pub(crate) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
         if self.is_bucket() {
             match self.place.stat(path) {
-                // The answer to a HEAD request has no body that could tell the reason.
+                // The response to a HEAD request has no body with the reason, so try a GET.
                 Err(BackendError::Denied(_) | BackendError::Permanent(_)) => {}
                 found => return Ok(backends::optional(found)?.is_some()),
             }
@@ -184,7 +196,8 @@ impl ArchiveStore {
         Catalogue::parse_summed(&self.downloads.read(&*self.place, &name).ok()?).ok()
     }
 
-    /// Finds the newest pieces by trying their names. That works at every target.
+    /// Reads an index, and finds the newest small log files by trying their names. This works at
+    /// every target.
     pub(super) fn probed_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
         let mut index = self.stored_index(timeline)?;
         for _ in 0..INDEX_ATTEMPTS {
@@ -197,14 +210,16 @@ impl ArchiveStore {
                     run.files.end = number + 1;
                 }
                 number += 1;
-                // An append-only target keeps merged pieces. A listing finds their end sooner.
+                // An append-only target keeps the small files after a merge. A listing finds their
+                // end faster.
                 if number == run.files.start.saturating_add(PIECES_MAX + MISSING_MAX + 1)
                     && self.has_versions()
                 {
                     break;
                 }
             }
-            // Pieces that were merged meanwhile would look like the end of the log.
+            // Read the index again, because small files that were merged meanwhile would look like
+            // the end of the log.
             let now = self.stored_index(timeline)?;
             let mut runs = now.iter().flat_map(|now| &now.runs);
             if runs.any(|now| now.name == run.name && now.files.start == run.files.start) {
@@ -229,8 +244,8 @@ impl ArchiveStore {
         Ok(self.stored_index(&index.timeline)?.as_ref() == Ok(index))
     }
 
-    /// Reads the log file at this position. It has at least one entry. For a piece that has been
-    /// merged since the index was read, it returns the entries around it too.
+    /// Reads the log file at this position, which has at least one entry. For a small file that has
+    /// been merged since the index was read, returns all entries of the merged file.
     pub(crate) fn entries(
         &self,
         index: &ArchiveIndex,
@@ -263,7 +278,7 @@ impl ArchiveStore {
         }
     }
 
-    /// Describes the log file at this position. That needs no key.
+    /// Returns the summary of the log file at this position. This needs no decryption key.
     pub(crate) fn summary(
         &self,
         index: &ArchiveIndex,
@@ -297,7 +312,7 @@ impl ArchiveStore {
         self.put(name, &EnvelopeContent::Encrypted(summary.clone(), &bytes))
     }
 
-    /// Stores a detached body, encrypted if there are recipients.
+    /// Stores a detached body (the content of a large entry), encrypted if there are recipients.
     pub(crate) fn put_body(
         &self,
         path: &str,
@@ -310,7 +325,7 @@ impl ArchiveStore {
             Some(recipients) => upload(&mut recipients.encrypt(packed)?)?,
             None => upload(&mut packed)?,
         }
-        // The ETag of an upload in parts is not the MD5 of the file.
+        // Ask for the ETag, because that of a multipart upload is not the MD5 of the file.
         let version = self.place.version(path).ok().flatten().unwrap_or_default();
         Ok(FileMark { tag: version.trim_matches('"').to_owned(), ..mark })
     }
@@ -321,8 +336,9 @@ impl ArchiveStore {
         Ok(FileMark::of(&bytes))
     }
 
-    /// `has_new_backup` also renews the list of timelines at an append-only target, or a rule that
-    /// removes old files would remove it.
+    /// Stores an index, and adds its timeline to the list if necessary. With `has_new_backup`, the
+    /// list is also stored again at an append-only target, because otherwise a lifecycle rule that
+    /// deletes old files would delete it.
     pub(crate) fn put_index(
         &self,
         index: &ArchiveIndex,
@@ -339,7 +355,7 @@ impl ArchiveStore {
         self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())
     }
 
-    /// Takes a timeline off the list. Readers that can list the files still find its index.
+    /// Removes a timeline from the list. Readers that can list the files still find its index.
     pub(crate) fn unlist(&self, timeline: &str) -> Result<(), ArchiveError> {
         let mut timelines = self.timelines()?;
         timelines.retain(|other| other != timeline);
@@ -347,7 +363,8 @@ impl ArchiveStore {
         Ok(())
     }
 
-    /// Removes a list of the archive with all its versions.
+    /// Removes a file that is rewritten in place, such as an index, together with all of its
+    /// versions.
     pub(crate) fn remove_list(&self, name: &str) -> Result<(), ArchiveError> {
         let mut paths = vec![self.path(name)];
         if self.has_versions() {
@@ -363,12 +380,13 @@ impl ArchiveStore {
         Ok(self.place.put(put)?)
     }
 
-    /// Does nothing at a target where others do the removing.
+    /// Removes a file. If `removes` is false, because another program does the deleting, the
+    /// removal is only counted.
     pub(crate) fn remove(&self, path: &str) -> Result<(), ArchiveError> {
         self.remove_all(&[path.to_owned()])
     }
 
-    /// Like [`Self::remove`], in batches where the target has them.
+    /// Like [`Self::remove`], in batches if the target supports them.
     pub(crate) fn remove_all(&self, paths: &[String]) -> Result<(), ArchiveError> {
         if self.removes {
             self.place.remove_all(paths)?;
@@ -406,15 +424,15 @@ impl From<BackendError> for ArchiveError {
 }
 
 impl ArchiveDamage {
-    /// Whether a proof has failed because this backup is damaged. An index stores only the
-    /// sentence.
+    /// Whether a verification has failed because this backup is damaged. The message is matched,
+    /// because the index stores nothing else.
     pub(crate) fn has_failed_proof(index: &ArchiveIndex, backup: &str) -> bool {
         let start = Self::BadBackup { name: backup.to_owned(), why: String::new() }.to_string();
         let mut bases = index.bases.iter();
         bases.any(|it| matches!(&it.proof, Proof::Failed(why) if why.starts_with(&start)))
     }
 
-    /// The error for a caller that cannot do without the missing part.
+    /// Converts the damage into an error, for a caller that requires the missing part.
     pub(crate) fn fatal(self) -> ArchiveError {
         ArchiveError::Damaged(self.to_string())
     }

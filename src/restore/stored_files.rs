@@ -1,7 +1,11 @@
-//! Asks the target which files of an archive it has.
+//! Uses listings of the target to find out which files of an archive exist.
 //!
-//! A late upload or a slow mirror can leave an old index, so a reader also looks for the log files
-//! that the index lacks. Nothing here lists a whole bucket, where pieces may stay for months.
+//! The index of a timeline lists its *runs* (each leader's numbered series of log files). A late
+//! upload or a slow mirror can leave an outdated index, so a reader also looks for the files and
+//! runs that are missing from it.
+//!
+//! Nothing here lists a whole bucket, because the small log files that a leader has merged may stay
+//! there for months.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +13,8 @@ use super::index::{ArchiveIndex, LogRun, MERGED, PIECES_MAX, is_name};
 use super::store::{ArchiveError, ArchiveLookup, ArchiveStore};
 use crate::backends::{BackendError, BackendKind, ListedFile, series, versions};
 
-/// Sorts behind the runs, whose names begin with an entry of 20 digits, and before the timelines.
+/// A key that sorts after the runs, whose names begin with a 20-digit entry number, and before the
+/// timelines.
 const BEHIND_RUNS: &str = "000000001";
 
 impl ArchiveStore {
@@ -34,7 +39,7 @@ impl ArchiveStore {
         Ok((!timelines.is_empty()).then_some(runs))
     }
 
-    /// A bucket leaves out the runs whose names sort before `first`.
+    /// Lists the archive. In a bucket, the runs whose names sort before `first` are left out.
     fn listing(&self, first: &str) -> Result<ArchiveListing, ArchiveError> {
         let mut listing = ArchiveListing::default();
         let after = if self.is_bucket() { self.path(first) } else { String::new() };
@@ -46,8 +51,8 @@ impl ArchiveStore {
         Ok(listing)
     }
 
-    /// Whether the target shows for sure that the archive has no index. A bare mount point has no
-    /// folder of an archive, and a command without `list` may hide its errors.
+    /// Whether the target certainly has no index. An unmounted disk does not count, because it has
+    /// no archive directory. Neither does a command without `list`, which may hide its errors.
     pub(crate) fn is_emptied(&self) -> Result<bool, ArchiveError> {
         let folder = self.path("");
         let is_mounted = || self.place.stat(folder.trim_end_matches('/')).is_ok();
@@ -72,15 +77,16 @@ impl ArchiveStore {
             .map(|all| run.files.clone().map(path).filter(|it| all.contains(it)).collect()))
     }
 
-    /// Whether the log file at this position is known to be in cold storage. It costs requests, so
-    /// it is for a file whose download has failed.
+    /// Whether the log file at this position is known to be in cold storage. This costs requests,
+    /// so call it only after the download has failed.
     pub(super) fn is_cold(&self, index: &ArchiveIndex, position: usize) -> bool {
         let is_cold =
             |name: String| self.place.stat(&self.path(&name)).is_ok_and(|file| file.is_cold);
         self.is_bucket() && index.file(position).is_some_and(is_cold)
     }
 
-    /// The entries whose detached body exists; `None` if the target cannot be listed.
+    /// The entries whose detached body (a separate file with the entry's content) exists; `None` if
+    /// the target cannot be listed.
     pub(crate) fn listed_bodies(&self, timeline: &str) -> Result<Option<Vec<u64>>, ArchiveError> {
         let prefix = self.path(&format!("{timeline}."));
         let entry = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
@@ -105,7 +111,7 @@ impl ArchiveStore {
     }
 }
 
-/// The names in a listing. A target that refuses it counts as one that cannot be listed.
+/// Returns the names in a listing, or `None` if the target cannot be listed or refuses the request.
 pub(super) fn names(
     files: Result<Option<Vec<ListedFile>>, BackendError>,
 ) -> Result<Option<BTreeSet<String>>, ArchiveError> {
@@ -115,7 +121,7 @@ pub(super) fn names(
     }
 }
 
-/// The files in the folder of an archive. It is empty if the target cannot be listed.
+/// A summary of the files in an archive's directory. It is empty if the target cannot be listed.
 #[derive(Default)]
 struct ArchiveListing {
     /// The number of the last file of each run.
@@ -125,7 +131,7 @@ struct ArchiveListing {
 }
 
 impl ArchiveListing {
-    /// The `name` has no folder.
+    /// Adds a file. `name` does not include the directory.
     fn add(&mut self, name: &str) {
         if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
             self.timelines.insert(timeline.to_owned());
@@ -147,7 +153,7 @@ impl ArchiveListing {
         for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
             let is_known =
                 |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
-            // Up to 0.3.0, the name of a run did not tell its timeline.
+            // Up to release 0.3.0, the name of a run did not identify its timeline.
             let may_be_own = !index.has_named(&last) && self.timelines.len() == 1;
             if index.runs.iter().any(is_known) || !(index.has_named(name) || may_be_own) {
                 continue;
@@ -155,7 +161,7 @@ impl ArchiveListing {
             let (end, mut longer) = (last_entry(index, store)?, index.clone());
             longer.runs.push(LogRun { name: name.to_owned(), files: 0..0 });
             self.extend_run(&mut longer, store)?;
-            // The late files of a deposed leader add nothing.
+            // Ignore a run with no new entries, such as the late files of a deposed leader.
             let fits = index.has_named(name) || first(name) <= Some(end + 1);
             if fits && last_entry(&longer, store)? > end {
                 *index = longer;
@@ -164,6 +170,7 @@ impl ArchiveListing {
         Ok(())
     }
 
+    /// Extends the index's last run by the small and merged files that the listing shows.
     fn extend_run(
         &self,
         index: &mut ArchiveIndex,
@@ -174,7 +181,7 @@ impl ArchiveListing {
         let (piece, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
         let group =
             |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / PIECES_MAX);
-        // A stray number must not make a run of millions of files.
+        // A stray file with a huge number must not create a run of millions of files.
         let reach = group(index).unwrap_or(0).saturating_add(u16::MAX.into());
         let newest = piece.map(|piece| piece / PIECES_MAX).max(merged).filter(|it| *it < reach);
         while group(index) < newest {
@@ -187,7 +194,7 @@ impl ArchiveListing {
             run.files.end = run.files.end.max(piece.saturating_add(1));
         }
         if merged == group(index) {
-            // After a merge that failed, the pieces go further than their merged file.
+            // After a failed merge, the small files have later entries than their merged file.
             let mut whole = index.clone();
             whole.merge_pieces();
             if last_entry(&whole, store)? >= last_entry(index, store)? {

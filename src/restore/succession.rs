@@ -1,7 +1,10 @@
-//! Finds the backups of the timelines that may be removed from a target.
+//! Finds the backups of old timelines that may be deleted from a target. Retention and the command
+//! `prune` use this.
 //!
-//! A timeline is *replaced* if another has loaded all its writes, and it has shown no sign of life
-//! since. One that was only given up has writes of its own, and is not replaced.
+//! A timeline (a series of states of one cluster) is *replaced* if another timeline has loaded all
+//! of its writes, and the old cluster has shown no sign of running since. Its backups then hold no
+//! write that its successor does not have. A timeline that the user has merely abandoned has writes
+//! that exist nowhere else, so it does not count as replaced.
 
 use super::catalogue::{BackupRecord, Catalogue};
 use super::contents::TargetContents;
@@ -16,18 +19,18 @@ use crate::util::stop::Stop;
 /// All states at one target.
 pub(crate) struct TargetTimelines(Vec<StoredState>);
 
-/// The catalogued backups of a timeline and of those that it has replaced.
+/// The catalogued backups of a timeline, and of the timelines that it has replaced.
 #[derive(Default)]
 pub(crate) struct Succession {
-    /// Those that were taken since the last replacement.
+    /// The timeline's own backups that were taken since the last replacement.
     pub(crate) own: Vec<BackupRecord>,
-    /// One list for each timeline, the last replaced first.
+    /// One list for each replaced timeline, the most recently replaced first.
     pub(crate) replaced: Vec<Vec<BackupRecord>>,
 }
 
 impl TargetTimelines {
-    /// Fails unless every log can be opened, because a log may have writes that no backup has.
-    /// `known` is the catalogue, if the nodes keep it.
+    /// Reads the target. Fails unless every log can be opened, because a log may have writes that
+    /// no backup has. `known` is the catalogue, if it is stored on the nodes.
     pub(crate) fn read(
         location: &TargetLocation,
         known: Option<Catalogue>,
@@ -51,7 +54,8 @@ impl TargetTimelines {
         Ok(Self(contents.states))
     }
 
-    /// The succession of the timeline that has the backup `own`, or else of the newest timeline.
+    /// Returns the succession of the timeline that contains the named `backup`, or else of the
+    /// newest timeline.
     pub(crate) fn succession(&self, own: Option<&str>) -> Succession {
         let mut rest = TimelineStates::all(&self.0);
         let newest = descent::newest(&self.0, false).ok().flatten();
@@ -72,7 +76,7 @@ impl TargetTimelines {
         }
     }
 
-    /// The backups that only the named timeline has. Refuses the newest timeline.
+    /// Returns the backups that only the named timeline has. Fails for the newest timeline.
     pub(crate) fn backups_of(&self, name: &str) -> Result<Vec<BackupRecord>, ArchiveError> {
         let all = TimelineStates::all(&self.0);
         let Some(named) = all.iter().find(|timeline| timeline.name() == name) else {
@@ -95,7 +99,8 @@ impl TargetTimelines {
     }
 }
 
-/// A later load, such as an undo, may have taken back a restore. So the newest backup decides.
+/// Whether `new` still has all writes of `old`. The newest backup decides, because a later load,
+/// such as an undo, may have reverted the restore.
 fn still_has_all(new: &TimelineStates<'_>, old: &TimelineStates<'_>) -> bool {
     let cluster = &old.head().data_version.cluster;
     let takeovers = new.0.iter().copied().filter(|it| it.backup.replaces.contains(cluster));

@@ -1,4 +1,9 @@
-//! Reads the end of the archives for a node that starts, and that may have lost the end of its log.
+//! Reads the end of the archives (the Raft log at the backup targets) for a node that is starting
+//! and may have lost the end of its own log.
+//!
+//! It implements the `ArchiveSource` trait, through which the node compares its log with the
+//! archives and reads the entries that it is missing. All targets are queried concurrently under
+//! one deadline, so that a target that hangs cannot block the start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,15 +22,15 @@ use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 use crate::util::target_url;
 
-/// The archives, each with the file that names it for the client.
+/// The targets, each with the configuration file by which the client can refer to it.
 type NamedArchives = Vec<(TargetLocation, PathBuf)>;
 
-/// Finds the archives that a node has with a cluster state.
+/// Wraps a function that returns a node's archive targets for a given cluster state.
 pub(crate) struct ConfiguredArchives<'a>(
     pub(crate) Box<dyn Fn(&ClusterState) -> NamedArchives + 'a>,
 );
 
-/// A target that is being asked in a thread of its own, because it may hang in any call.
+/// A target that is being read on a separate thread, because any call to it may hang.
 struct PendingTail {
     label: String,
     stop: Stop,

@@ -1,19 +1,22 @@
-//! Opens the timeline from before a takeover, for entries that the new timeline lacks.
+//! Opens the timeline from before a takeover, to restore entries that are older than the new
+//! timeline's first backup.
 //!
-//! The two sides of a takeover overlap in time. The survivor may have lagged, and the other side
-//! may have gone on writing. They share the entries up to some point, and then use the same numbers
-//! for different entries.
+//! A *takeover* is a manual failover, in which one surviving node becomes a new cluster with a new
+//! timeline. The two sides overlap in time: the survivor may have lagged, and the other side may
+//! have continued to write. They share the entries up to some point, and after that use the same
+//! numbers for different entries. The old timeline may therefore be used only for entries that are
+//! known to be shared.
 
 use super::index::is_name;
 use super::reader::Archive;
 use super::store::ArchiveError;
 use crate::raft::EntryId;
 
-/// The timeline for which an earlier one stands in.
+/// The later timeline in whose place an earlier one is being read.
 #[derive(Clone)]
 pub(super) struct SuccessorTimeline {
     timeline: String,
-    /// The last entry that is known to be the same in both.
+    /// The last entry that is known to be the same in both timelines.
     shared: u64,
 }
 
@@ -25,7 +28,7 @@ pub(super) struct ParentArchive {
 }
 
 impl ParentArchive {
-    /// The error for an entry that may differ between the two.
+    /// The error for an entry that may differ between the two timelines.
     pub(super) fn not_shared(&self) -> ArchiveError {
         ArchiveError::Usage(format!(
             "that moment is before the first backup since a takeover. The timeline from before has \
@@ -38,8 +41,8 @@ impl ParentArchive {
 }
 
 impl Archive {
-    /// Follows the takeovers back while `entry` is before the first backup, and returns the last
-    /// archive reached. It stops at one that is not known to share the entry.
+    /// Follows the takeovers backwards while `entry` is before the first backup, and returns the
+    /// last archive reached. It stops at an archive that is not known to share the entry.
     pub(super) fn parent_with(&self, entry: u64) -> Result<Option<ParentArchive>, ArchiveError> {
         let takeovers = self.index.takeover.as_ref().map_or(0, |it| it.replaces.len());
         let mut found: Option<ParentArchive> = None;
@@ -61,7 +64,8 @@ impl Archive {
         Ok(found)
     }
 
-    /// The timeline before its takeover, and the last entry that the survivor had.
+    /// Returns the timeline from before this one's takeover, and the last entry that the survivor
+    /// had.
     fn parent(&self) -> Result<Option<(Self, EntryId)>, ArchiveError> {
         let Some(takeover) = &self.index.takeover else { return Ok(None) };
         let Some(name) = takeover.parent.as_ref().filter(|it| is_name(it)) else { return Ok(None) };
@@ -70,8 +74,9 @@ impl Archive {
         Ok(index.map(|index| (Self::new(&self.store, index, &self.stop), last)))
     }
 
-    /// The last entry up to `end` that a log with this last entry is known to have too, or 0. Two
-    /// logs that have an entry with the same term and index are equal up to it.
+    /// Returns the last entry up to `end` that this archive is known to share with a log that ends
+    /// at `last`, or 0. Two Raft logs that have an entry with the same term and index are equal up
+    /// to that entry.
     fn shared_with(&self, last: EntryId, end: u64) -> Result<u64, ArchiveError> {
         let EntryId { term, index: last } = last;
         let entries = self.after(last.min(end).saturating_sub(1))?.next()?;
@@ -81,12 +86,13 @@ impl Archive {
         Ok(shared.map(|id| id.index).max().unwrap_or(0))
     }
 
-    /// The timeline that was asked for. It differs from [`Self::timeline`] for an ancestor.
+    /// The timeline that was requested. It differs from [`Self::timeline`] if this archive is from
+    /// before a takeover.
     pub(crate) fn stands_for(&self) -> &str {
         self.successor.as_ref().map_or(self.timeline(), |heir| &heir.timeline)
     }
 
-    /// The last entry that it can give for the timeline that it [stands for](Self::stands_for).
+    /// The last entry that this archive can supply for the [requested timeline](Self::stands_for).
     pub(crate) fn last_shared(&self) -> u64 {
         self.successor.as_ref().map_or(u64::MAX, |heir| heir.shared)
     }

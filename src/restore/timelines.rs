@@ -1,7 +1,12 @@
-//! Finds which timelines a target has, and reads their indexes.
+//! Finds which timelines (sequences of archived Raft entries) a target has, and reads their
+//! indexes. Every reader of an archive starts here.
 //!
-//! The list of timelines, the indexes and the catalogue are caches. While they agree, nothing else
-//! is read. Otherwise the backups and the log files decide.
+//! The list of timelines, the indexes and the catalogue of backups are treated as caches. As long
+//! as they agree, nothing else is read. Otherwise the data files (the backups and the log files)
+//! decide, and `lost_index` rebuilds the missing indexes.
+//!
+//! A timeline that may hold data is never skipped silently, because an older timeline would then
+//! appear to be the newest.
 
 use std::collections::BTreeSet;
 
@@ -14,19 +19,19 @@ use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES, index_n
 use crate::backends::BackendKind;
 use crate::util::sort;
 
-/// What the caches say. Reading it costs no request for each timeline.
+/// The timelines according to the caches. Reading this costs no request per timeline.
 pub(super) struct KnownTimelines<'s> {
     store: &'s ArchiveStore,
-    /// The only timeline that is asked for.
+    /// Set if only this timeline is requested.
     named: Option<&'s str>,
-    /// That one, or else the lines of the list.
+    /// The requested timeline, or else the lines of the list of timelines.
     lines: Vec<String>,
-    /// Those whose index a listing shows.
+    /// The timelines whose index appears in a listing of the target.
     indexed: BTreeSet<String>,
     pub(super) catalogue: Option<Catalogue>,
 }
 
-/// A timeline, and why its index cannot be read.
+/// The name of a timeline, and the reason why its index cannot be read.
 type LostIndex = (String, ArchiveDamage);
 
 impl<'s> KnownTimelines<'s> {
@@ -43,7 +48,7 @@ impl<'s> KnownTimelines<'s> {
         Ok(Self { store, named, lines, indexed, catalogue })
     }
 
-    /// Each timeline that a cache names. Those of the list come first.
+    /// Returns each timeline that any cache names, beginning with those in the list.
     pub(super) fn names(&self) -> Vec<String> {
         let mut names = self.lines.clone();
         for name in self.indexed.iter().chain(self.catalogued()) {
@@ -59,8 +64,8 @@ impl<'s> KnownTimelines<'s> {
         backups.filter_map(|it| Some(&it.log.as_ref()?.timeline)).filter(|name| is_name(name))
     }
 
-    /// Opens these of its [names](Self::names), and the timelines that only the data files show.
-    /// Returns those that have a backup, the oldest first.
+    /// Opens the given subset of its [names](Self::names), and the timelines that only the data
+    /// files reveal. Returns the indexes that have a backup, oldest first.
     pub(super) fn open(&self, names: &[String]) -> Result<Vec<ArchiveIndex>, ArchiveError> {
         let (mut all, mut lost) = (Vec::new(), Vec::new());
         for name in names {
@@ -75,7 +80,8 @@ impl<'s> KnownTimelines<'s> {
                 Err(why) => lost.push((name.clone(), why)),
             }
         }
-        // The nodes keep the catalogue of a command.
+        // For a command backend, the catalogue is stored on the nodes, so its absence here is
+        // normal.
         let is_at_nodes = self.store.place.kind() == BackendKind::Command && !self.lines.is_empty();
         if !lost.is_empty() || self.catalogue.is_none() && self.named.is_none() && !is_at_nodes {
             self.rebuild(&mut all, lost)?;
@@ -91,7 +97,8 @@ impl<'s> KnownTimelines<'s> {
         Ok(all)
     }
 
-    /// At an append-only target, a timeline stays in the list when its files are removed.
+    /// Whether the index is missing because the timeline has expired. At an append-only target, a
+    /// timeline stays in the list when its files are deleted.
     fn has_expired(&self, name: &String, why: &ArchiveDamage) -> bool {
         matches!(why, ArchiveDamage::File(_, FileDefect::Missing))
             && self.lines.last() != Some(name)
@@ -100,8 +107,8 @@ impl<'s> KnownTimelines<'s> {
             && self.store.has_versions()
     }
 
-    /// Adds the timelines without an index. Fails if one is left that cannot be read, because an
-    /// older timeline would pass for the newest.
+    /// Rebuilds the timelines without an index, and adds them to `all`. Fails if one remains
+    /// unreadable, because an older timeline would then appear to be the newest.
     fn rebuild(
         &self,
         all: &mut Vec<ArchiveIndex>,
@@ -117,14 +124,14 @@ impl<'s> KnownTimelines<'s> {
                 lost.extend(self.named.is_none().then(|| (name.clone(), why)));
             }
         }
-        // Up to 0.3.0, the name of a run did not tell its timeline.
+        // Up to release 0.3.0, the name of a run of log files did not identify its timeline.
         let has_stray_log = data.runs().any(|run| {
             !known.iter().any(|name| is_run_of(run, name))
                 && !all.iter().flat_map(|it| &it.runs).any(|it| it.name.starts_with(run))
         });
         let (lines, mut unread) = (store.timelines()?, Vec::new());
         for (name, why) in lost {
-            // A timeline that was removed may have left a backup that it shares with another.
+            // A timeline that was deleted may have left a backup that it shares with another.
             let exists = self.indexed.contains(&name)
                 || lines.contains(&name) && (lines.last() == Some(&name) || !store.has_versions())
                 || lines.is_empty() && data.runs().next().is_some();
@@ -157,8 +164,9 @@ impl<'s> KnownTimelines<'s> {
         Err(locked.unwrap_or(why))
     }
 
-    /// Whether a name that cannot be opened may stand for a timeline with a backup. A leader may
-    /// have ended before its first one, and a changed byte in the list makes up a name.
+    /// Whether a name that cannot be opened may belong to a timeline with a backup. It need not,
+    /// because a leader may have stopped before its first backup, and a corrupted byte in the list
+    /// creates a bogus name.
     fn may_hold_data(&self, name: &String, data: &DataFiles, opened: &[ArchiveIndex]) -> bool {
         let is_listed = self.lines.contains(name);
         if data.timelines().any(|it| it == name)

@@ -1,4 +1,8 @@
-//! `quorlite verify`: proves from another machine that a restore works.
+//! Implements `quorlite verify`, which shows from another machine that a restore would work.
+//!
+//! It restores the newest state into a temporary directory and checks the database. With an archive
+//! (the Raft log at the target), it also checks that the previous backup plus the log reproduces
+//! the newest backup.
 
 use std::path::Path;
 
@@ -15,18 +19,20 @@ use crate::util::stop::Stop;
 pub(crate) struct VerifiedBackup {
     /// The name of the newest backup.
     pub(crate) backup: String,
-    /// The time of the newest state, in milliseconds since 1970, if the target tells it.
+    /// The time of the newest state, in milliseconds since 1970, if the target records it.
     pub(crate) time: Option<i64>,
     /// The end of the log, if there is an archive.
     pub(crate) end: Option<Point>,
-    /// The older backup from which the log leads to the newest one.
+    /// The older backup from which the log was shown to reproduce the newest one.
     pub(crate) proven_from: Option<String>,
-    /// The question that a restore would ask. The timeline that was stored last is verified then.
+    /// If timelines have diverged, the message with which a restore would ask the user to choose.
+    /// The timeline that was stored last is verified in that case.
     pub(crate) question: Option<String>,
 }
 
-/// Checks the newest backup, and the archive if the target has a log. It
-/// works in the empty folder `scratch`. Unlike a restore, it never turns to an older backup.
+/// Checks the newest backup, and the archive if the target has a log. It works in the empty
+/// directory `temp_dir`. Unlike a restore, it never falls back to an older backup. `command` is the
+/// start of the commands that are suggested for diverged timelines.
 pub(crate) fn verify(
     location: &TargetLocation,
     has_log: bool,
@@ -63,7 +69,7 @@ pub(crate) fn verify(
         Err(FetchError::Diverged(question)) => {
             VerifiedBackup { question: Some(question), ..verify(true)? }
         }
-        // Retention may have removed a file during the first attempt.
+        // Retention may have deleted a file during the first attempt.
         Err(FetchError::Archive(ArchiveError::Damaged(_))) => verify(true)?,
         first => first?,
     })

@@ -1,7 +1,9 @@
-//! The label of a backup in zstd. `label` says what a label is.
+//! Stores the *label* of a zstd-compressed backup: an embedded copy of its catalogue record, which
+//! describes the backup if the catalogue is lost (see `label`).
 //!
-//! It is a skippable frame (RFC 8878, section 3.1.2) with the label and then its length. The frame
-//! comes last, because readers tell the format by the first bytes, and some unpack only one frame.
+//! The label is followed by its length, and both are stored in a skippable frame (RFC 8878, section
+//! 3.1.2). That frame comes last, because readers detect the format by the first bytes, and some
+//! decompress only one frame.
 
 use std::io::{self, Cursor, Read};
 
@@ -12,7 +14,7 @@ use crate::util::streams;
 pub(super) const ZSTD_START: [u8; 4] = 0xfd2f_b528_u32.to_le_bytes();
 const SKIPPABLE: u32 = 0x184d_2a50;
 
-/// It covers the longest label and its length.
+/// Enough trailing bytes for the longest label and its length.
 const END_BYTES: usize = 1 << 17;
 
 pub(crate) fn attach<R: Read>(packed: R, backup: &BackupRecord) -> io::Result<impl Read + use<R>> {
@@ -24,7 +26,8 @@ pub(crate) fn attach<R: Read>(packed: R, backup: &BackupRecord) -> io::Result<im
     Ok(packed.chain(Cursor::new(frame)))
 }
 
-/// Reads the whole backup.
+/// Reads the label, which requires reading the whole backup. Returns `None` if there is no valid
+/// label.
 pub(super) fn read(mut backup: impl Read) -> io::Result<Option<BackupRecord>> {
     let mut end = Vec::new();
     while let more @ [_, ..] = &streams::start(&mut backup, END_BYTES as u64)?[..] {

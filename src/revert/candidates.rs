@@ -1,22 +1,28 @@
-//! Decides by the recorded senders which write is the caller's last one, or that this is not known.
+//! Chooses the write that `revert last` refers to, or reports that the choice is ambiguous.
+//!
+//! `last_write` passes in the writes of the history, newest first. A write may have a caller id
+//! (`CallerId`), which identifies the session and the chain of processes that sent it, or holds a
+//! hash of `QUORLITE_CALLER`.
 //!
 //! A caller that has set `QUORLITE_CALLER` gets the newest write with the same name. For any other
-//! caller, the processes in the marks decide, because released scripts depend on that. Pipes,
-//! wrappers and `sudo` then belong to their caller, and the write is not known in these cases:
+//! caller the process chains decide, because released scripts depend on that. Pipes, wrappers and
+//! `sudo` then count as part of their caller, and the choice is ambiguous in these cases:
 //!
-//! * All writes of this script have failed or changed nothing. The leader knows of a failed write
-//!   only while it is among those of its last 128 senders.
-//! * This terminal has not written, and there may be several senders.
-//! * Another program has written since, and may have been the caller's `curl`.
-//! * Another terminal has written since, and that is no routine write (see `other_sessions`).
-//! * Two of the caller's commands ran at once, or the last one was started with `&`.
-//! * A later request in a shared entry counted no row, and its triggers may have written.
+//! * All writes of the calling script have failed or changed nothing. The leader remembers failed
+//!   writes only for its last 128 senders.
+//! * The caller's terminal has not written, and there may be several senders.
+//! * Another program has written since, and may have been a `curl` that the caller ran.
+//! * Another terminal has written since, and that write is not routine (see `other_sessions`).
+//! * Two of the caller's commands ran concurrently, or the last command was started with `&`.
+//! * A later request shares its entry with others and reported zero rows, but its triggers may have
+//!   written.
 
 use super::other_sessions::OtherSessions;
 use super::sql::RevertTarget;
 use crate::command::sender::{CommandId, SenderMark};
 
-/// Writes that a doubt lists. With their commands, they fit on a screen.
+/// The maximum number of candidates listed for an ambiguous choice, so that they fit on a screen
+/// together with their commands.
 const LISTED_MAX: usize = 8;
 
 const MAY_BE_OWN: &str = "another write may be the last one of this terminal or script";
@@ -26,37 +32,39 @@ const OWN_HAS_FAILED: &str = "no write of this terminal or script has changed da
 const NONE_IS_OWN: &str = "no write is known to be the last one of this terminal or script, and \
     the newest may be an application's";
 
-/// A request that may have changed data, and is not another user's.
+/// A request from the history that may have changed data and does not belong to another user.
 #[derive(Clone, Default)]
 pub(super) struct FoundWrite {
     pub(super) target: RevertTarget,
     pub(super) time: i64,
     pub(super) line: String,
-    /// Equal for requests that differ only in their values.
+    /// A hash that is equal for requests that differ only in their values.
     pub(super) kind: u64,
     pub(super) inserts_one_row: bool,
     pub(super) is_load: bool,
-    /// What it has taken back.
+    /// The target that this request reverted, if the request is itself a revert.
     pub(super) reverted: Option<RevertTarget>,
     pub(super) mark: Option<SenderMark>,
-    /// Whether it is of the caller's user or, without users, of the command `quorlite`.
+    /// Whether the caller's user sent the request or, without users, the `quorlite` client did.
     pub(super) has_callers_name: bool,
 }
 
-/// Takes the writes from the newest to the oldest.
+/// Accumulates the writes that may be the caller's last one. They must be added newest first.
 #[derive(Default)]
 pub(super) struct WriteCandidates {
     caller: Option<SenderMark>,
-    /// The newest write in the foreground of the innermost script around the caller that has one.
+    /// The newest foreground write of the innermost script that encloses the caller and has such a
+    /// write.
     pub(super) own: Option<FoundWrite>,
-    /// The newest write of the command that began last, in the innermost script that has written.
+    /// The newest write of the most recently started command, within the innermost enclosing script
+    /// that has written.
     begun_last: Option<FoundWrite>,
     /// Writes that may or may not be the caller's.
     uncertain: Vec<FoundWrite>,
     pub(super) other_sessions: OtherSessions,
-    /// Writes in the background of the caller's session.
+    /// Writes by background jobs of the caller's session.
     jobs: Vec<FoundWrite>,
-    /// The nearness of the innermost script around the caller that has tried to write.
+    /// The `nearness` of the innermost enclosing script that has attempted a write.
     attempted: Option<usize>,
     /// The last write of each sender.
     of_each: Vec<FoundWrite>,
@@ -73,7 +81,8 @@ impl WriteCandidates {
             if self.own.is_none() && (self.may_be_own(found) || found.is_load) {
                 self.own = Some(found.clone());
             } else if self.own.is_none() && found.has_callers_name && !is_reverted {
-                // The user learns of it, because `sudo` and `ssh` drop the variable.
+                // This write is reported to the user, because `sudo` and `ssh` drop
+                // `QUORLITE_CALLER`.
                 self.other_sessions.note(found);
             }
             return;
@@ -101,7 +110,7 @@ impl WriteCandidates {
                     self.begun_last = Some(found.clone());
                 }
             }
-            // A client that sends no mark is known only by its name.
+            // A client that sends no caller id can only be recognised by its name.
             (None, None) if found.has_callers_name => {
                 self.own.get_or_insert_with(|| found.clone());
             }
@@ -118,8 +127,9 @@ impl WriteCandidates {
         list(&mut self.uncertain, found);
     }
 
-    /// Returns the likeliest write and then the others that may be meant, and why there is a doubt.
-    /// The caller's request `passed` has changed nothing.
+    /// Returns the candidates, the likeliest first, and the reason if the choice is ambiguous.
+    /// Returns `None` if there is no write at all. `skipped` is the newest request that may be the
+    /// caller's and changed nothing.
     pub(super) fn choose(
         &self,
         passed: Option<&FoundWrite>,
@@ -160,12 +170,13 @@ impl WriteCandidates {
         }
     }
 
-    /// Whether the mark is of the caller's session, and not of a background job.
+    /// Whether `sender` belongs to the caller's session and is not a background job.
     pub(super) fn is_in_foreground(&self, mark: &SenderMark) -> bool {
         self.caller.as_ref().is_some_and(|caller| mark.is_foreground_for(caller))
     }
 
-    /// The later writes of other sessions that the caller may have sent.
+    /// Returns the non-routine writes of other sessions after `callers_write`, which the caller may
+    /// have sent.
     pub(super) fn unusual_writes_after(&self, own: &FoundWrite) -> Vec<&FoundWrite> {
         let later = self.other_sessions.after(own).into_iter();
         later
@@ -174,15 +185,18 @@ impl WriteCandidates {
             .collect()
     }
 
+    /// Whether the caller has set `QUORLITE_CALLER`.
     pub(super) fn is_named(&self) -> bool {
         self.caller.as_ref().is_some_and(SenderMark::is_named)
     }
 
-    /// `None` unless the write is of the caller's session.
+    /// Returns how many ancestor processes the write's sender shares with the caller, or `None`
+    /// unless the write belongs to the caller's session.
     pub(super) fn nearness(&self, found: &FoundWrite) -> Option<usize> {
         found.mark.as_ref()?.shared_with(self.caller.as_ref()?)
     }
 
+    /// Whether `write` is nearer to the caller than `other`, or is equally near and began later.
     fn outranks(&self, one: &FoundWrite, other: &FoundWrite) -> bool {
         let marks = one.mark.as_ref().zip(other.mark.as_ref());
         let began_after = marks.is_some_and(|(one, other)| one.began_after(other));
@@ -203,19 +217,19 @@ impl FoundWrite {
         self.target == other.target || self.command().is_some() && self.command() == other.command()
     }
 
-    /// Whether the caller of the `later` write ran this write's command before that one.
+    /// Whether the sender of `later` ran this write in a separate, earlier command.
     pub(super) fn precedes(&self, later: &Self) -> bool {
         later.follows(self) && !self.has_same_command(later)
     }
 
-    /// Whether one terminal or script has sent the `older` write, and then this one.
+    /// Whether the same terminal or script sent `older` first and then this write.
     fn follows(&self, older: &Self) -> bool {
         let marks = self.mark.as_ref().zip(older.mark.as_ref());
         marks.is_some_and(|(own, older)| own.is_foreground_for(older) && !older.began_after(own))
     }
 }
 
-/// Adds a write, unless the list is full or has one of the same kind.
+/// Appends `write`, unless the list is full or already has a write of the same kind.
 pub(super) fn list(all: &mut Vec<FoundWrite>, found: &FoundWrite) {
     if all.len() < LISTED_MAX && all.iter().all(|it| it.kind != found.kind) {
         all.push(found.clone());

@@ -1,9 +1,13 @@
-//! Searches the history for the command that `revert last` means.
+//! Searches the history for the client command that `revert last` refers to.
 //!
-//! The search goes backwards and passes over other users, other terminals, cron jobs, and jobs that
-//! were started with `&` before that command. It also passes over locks, `VACUUM`, `ANALYZE`,
-//! `REINDEX`, and commands that failed or changed nothing, and reports the caller's own among them.
-//! It ends at the caller's last revert, and at a restore of the whole database.
+//! The search reads the history (the statements recorded in the Raft log) from the newest entry
+//! backwards. It passes each request to `candidates`, which chooses the caller's write, and to
+//! `parts`, which collects the other entries of the same command.
+//!
+//! The search skips other users, other terminals, cron jobs, and jobs that were started with `&`
+//! before that command. It also skips locks, `VACUUM`, `ANALYZE`, `REINDEX`, and commands that
+//! failed or changed nothing, and reports those that the caller sent. It does not go back beyond
+//! the caller's last revert or a load (a replacement of the whole database).
 
 use super::candidates::{FoundWrite, WriteCandidates, list};
 use super::parts::{CommandParts, CommandRequest, PARTS_MAX};
@@ -17,37 +21,41 @@ use crate::db::class::StatementClass;
 use crate::db::history::{HistoryPage, LoggedStatement};
 use crate::restore::local_time;
 
-/// Statements that are searched, apart from those of the chosen command. That takes about a second.
+/// The maximum number of statements to search, not counting those of the chosen command. Searching
+/// this many takes about a second.
 const SEARCHED_MAX: usize = 200_000;
 
-/// Behind the caller's write, the search looks for commands that ran concurrently. It ends after
-/// this many statements in a row of other sessions, so that the usual case stays quick.
+/// After finding the caller's write, the search continues to look for commands that ran
+/// concurrently. It stops after this many consecutive statements of other sessions, so that the
+/// usual case stays fast.
 const UNRELATED_MAX: usize = 10_000;
 
 const BEGINNING_IS_MISSING: &str = "the history no longer shows whether your last command wrote \
     more before this";
 
+/// The state of one search for the caller's last write.
 #[derive(Default)]
 pub(crate) struct LastWrite {
     user: Option<String>,
     /// The commands that run concurrently with the caller.
     jobs: Vec<SenderMark>,
-    /// The commands that have recently sent SQL to this leader, the newest first.
+    /// The commands that have recently sent SQL to this leader, newest first.
     attempts: Vec<SenderMark>,
     candidates: WriteCandidates,
     parts: CommandParts,
-    /// The reverts that still hold, with their entries.
+    /// The reverts that are still in effect, each as its target and the entry that reverted it.
     reverts: Vec<(RevertTarget, u64)>,
-    /// The requests that may be the caller's and have changed nothing, the newest first.
+    /// The requests that may be the caller's but changed nothing, newest first.
     skipped: Vec<FoundWrite>,
     searched: usize,
     unrelated: usize,
-    /// Whether a request shows that the chosen command began after it.
+    /// Whether the search has reached a request that precedes the start of the chosen command.
     has_seen_beginning: bool,
 }
 
 impl LastWrite {
-    /// The `attempts` have tried to write, whether or not the history shows that.
+    /// `caller` is the caller id of the `revert last` command. `attempts` are the commands that
+    /// have tried to write, whether or not the history shows them.
     pub(crate) fn new(
         user: Option<String>,
         mark: Option<SenderMark>,
@@ -60,8 +68,8 @@ impl LastWrite {
         Self { user, jobs, attempts, candidates, ..Self::default() }
     }
 
-    /// Returns the newest part of the command. Notes the choice, the other parts and any doubt in
-    /// the `report`.
+    /// Returns the newest part of the chosen command, and records the choice, the other parts and
+    /// any ambiguity in `report`. `page` reads the history backwards from a given entry.
     pub(crate) fn find<E>(
         mut self,
         report: &mut RevertReport,
@@ -94,7 +102,8 @@ impl LastWrite {
         !self.has_seen_beginning && writes.is_some_and(|writes| writes.continues)
     }
 
-    /// Returns whether older entries can be reverted.
+    /// Processes the statements of one entry. Returns false at a load, because older entries cannot
+    /// be reverted.
     fn note_entry(&mut self, statements: &[LoggedStatement]) -> bool {
         self.unrelated += statements.len();
         let all = statements.chunk_by(LoggedStatement::is_of_same_request);
@@ -124,13 +133,14 @@ impl LastWrite {
         self.searched += if is_chosen { 0 } else { request.len() };
         self.note_part(&found, request, effect, is_chosen);
         if let Some(own) = &self.candidates.own {
-            // A file ends the search, so only its sender shows whether the command began earlier.
+            // A load ends the search, so only its sender shows whether the command began earlier.
             let precedes = found.precedes(own) || first.is_load();
             self.has_seen_beginning = !is_chosen && (self.has_seen_beginning || precedes);
         }
     }
 
-    /// Leaves out what needs the lexer, because most requests are an application's.
+    /// Builds the candidate without the fields that need the SQL lexer, because most requests come
+    /// from an application and never need them.
     fn identify(&self, request: &[LoggedStatement], is_shared: bool) -> FoundWrite {
         let (first, target) = (&request[0], target_of(request));
         let mark = first.sender.as_deref().and_then(SenderMark::parse);
@@ -194,7 +204,7 @@ impl LastWrite {
             return self.parts.interrupt();
         };
         let is_write = request.iter().any(|text| text.has_outcome(StatementOutcome::is_write));
-        // A VACUUM at the end of the command is no part of it.
+        // A VACUUM at the end of the command is not part of what is reverted.
         if is_write || self.parts.get(command).is_some() {
             let (target, continues) = (found.target, mark.continues());
             let has_changed = effect == RequestEffect::Changed;
@@ -204,11 +214,12 @@ impl LastWrite {
         }
     }
 
+    /// Returns the target and the entry of a revert that covers `target`, if there is one.
     fn reverted_by(&self, target: RevertTarget) -> Option<(RevertTarget, u64)> {
         self.reverts.iter().copied().find(|(reverted, _)| reverted.overlaps(target))
     }
 
-    /// What the command of a write has changed, the newest part first.
+    /// Returns the parts of the command that sent `candidate`, newest first.
     fn parts_of<'s>(&'s self, found: &'s FoundWrite) -> &'s [RevertTarget] {
         let writes = found.command().and_then(|command| self.parts.get(command));
         let parts = writes.map(|writes| writes.parts.as_slice()).unwrap_or_default();
@@ -252,7 +263,7 @@ impl LastWrite {
         Ok(target)
     }
 
-    /// One line for each later command that the user might have expected `last` to mean.
+    /// Returns one line for each later command that the user might have expected `last` to mean.
     fn describe_skipped(&self, chosen: &FoundWrite) -> String {
         let is_other = |command| chosen.command().is_none_or(|own| command != Some(own));
         let later = self.skipped.iter().filter(|found| found.is_after(chosen));
@@ -284,7 +295,9 @@ impl LastWrite {
         lines.concat()
     }
 
-    /// A command that is repeated must neither go further back nor bring the mistake back.
+    /// Returns the target to revert for `candidate`. Refuses a write that is a revert or is already
+    /// reverted, because repeating `revert last` must neither go further back nor reapply the
+    /// mistake.
     fn revertible(&self, found: &FoundWrite) -> Result<RevertTarget, RevertRefusal> {
         let target = found.target;
         let own_revert = found.reverted.map(|reverted| (reverted, target.last));
@@ -296,11 +309,12 @@ impl LastWrite {
     }
 }
 
-/// What a request has done to rows and definitions.
+/// Whether a request has changed any rows or schema definitions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RequestEffect {
     None,
-    /// It counted no row in a shared entry, and nothing shows whether a trigger has written.
+    /// The request reported zero rows in an entry that it shares with other senders, and it is
+    /// unknown whether a trigger has written.
     Uncertain,
     Changed,
 }
@@ -325,7 +339,7 @@ fn effect_of(request: &[LoggedStatement], is_shared: bool) -> RequestEffect {
     } else if is_shared {
         RequestEffect::Uncertain
     } else {
-        // The entry has changed, and no other request can have done that.
+        // The entry has changed data, and no other request can have done so.
         RequestEffect::Changed
     }
 }
@@ -338,7 +352,7 @@ fn inserts_one_row(request: &[LoggedStatement]) -> bool {
     second.is_none() && first.is_some_and(|only| only.rows == Some(1) && is_insert(only.sql))
 }
 
-/// Whether a revert of its entry would count the request as one that it reverts.
+/// Whether a revert of the request's entry would list the request among those that it reverts.
 fn is_listed_write(request: &[LoggedStatement]) -> bool {
     request[0].attempt.is_none() && !is_idle(request, true)
 }
@@ -349,7 +363,7 @@ mod tests {
 
     use super::*;
 
-    /// Searches these requests, which are given from the oldest to the newest.
+    /// Runs the search on `requests`, given oldest first. Returns the chosen target and the report.
     fn find(requests: &[Value], user: Option<&str>, mark: &str) -> Option<(String, RevertReport)> {
         let all = requests.iter().rev().cloned().collect();
         let all: Vec<LoggedStatement> = serde_json::from_value(all).unwrap();
@@ -378,7 +392,7 @@ mod tests {
         assert!(report.doubt.unwrap().contains("counted no row"));
         assert_eq!(find(&all, Some("app"), "").unwrap().1.doubt, None);
         assert!(find(&all, Some("bob"), "").is_none());
-        // The record shows that no trigger has run.
+        // The recorded outcome shows that no trigger has run.
         (all[2]["origin"], all[2]["outcomes"]) =
             (json!("request"), json!([{ "outcome": "unmatched" }]));
         assert_eq!(find(&all, Some("ann"), "").unwrap().1.doubt, None);

@@ -1,21 +1,29 @@
-//! A revert takes back the changes of some entries and keeps the later ones.
+//! Reverts the changes of one or more Raft log entries while keeping all later writes.
 //!
-//! The client and the API share its steps and its report. They differ only in their
-//! [`RevertHost`].
+//! Restoring a backup after a mistake would also discard every write since. A revert instead
+//! compares the database before and after the target entries, and generates a SQL script that
+//! applies the inverse difference to the live database. The script is rehearsed (run on a copy of
+//! the live database) and then applied in one transaction. If later writes conflict with it, the
+//! revert is refused, unless `--conflicts` asks to leave the conflicting rows unchanged and write
+//! them to a file.
+//!
+//! The historical states come from the node's undo log (its local record of old page versions) or
+//! from an archive (the Raft log stored with the backups). The client and the API share the steps
+//! and the report, and differ only in their [`RevertHost`].
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `steps` | plans, rehearses and applies |
-//! | `rehearsal` | reads the later writes, and tries the script |
-//! | `source` | states and statements, from the local past or from an archive |
-//! | `requests` | the requests of an entry or a range, and whether they belong together |
-//! | `last_write` | finds the caller's last write in the history; pure |
-//! | `candidates` | decides by the senders which write that is; pure |
-//! | `other_sessions` | which writes of other terminals make that choice uncertain; pure |
-//! | `parts` | the entries that one client command has written; pure |
-//! | `report` | what the user is shown, and what the client and a node exchange |
-//! | `refusal` | why a revert ends early |
-//! | `sql/` | writes the script, for a revert and for a restore of tables |
+//! | `steps` | plans, rehearses and applies a revert |
+//! | `rehearsal` | reads the later writes, and dry-runs the script |
+//! | `source` | reads states and statements from the undo log or from an archive |
+//! | `requests` | lists the reverted requests, and decides whether they belong together |
+//! | `last_write` | searches the history for the caller's last write (no I/O) |
+//! | `candidates` | chooses that write from the recorded senders (no I/O) |
+//! | `other_sessions` | finds writes of other terminals that make the choice ambiguous (no I/O) |
+//! | `parts` | collects the entries that one client command has written (no I/O) |
+//! | `report` | the result that a node sends and the client prints |
+//! | `refusal` | the reasons why a revert stops early |
+//! | `sql/` | generates the script, for a revert and for a restore of tables |
 
 mod candidates;
 mod last_write;

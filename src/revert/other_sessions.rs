@@ -1,13 +1,14 @@
-//! Decides whether a later write from another terminal makes `revert last` ask.
+//! Decides whether a later write from another terminal makes `revert last` ambiguous.
 //!
-//! A command that the user ran through `ssh` or `docker exec` has a session of its own, and so has
-//! each run of a cron job. No recorded fact tells the two apart unless the user sets
-//! `QUORLITE_CALLER`. Release 0.5.0 reverted such a write, and 0.6.0 ignored it. To keep scripts
-//! working next to a logger, a *routine* write is still ignored, and any other one is listed:
+//! A command that the user ran through `ssh` or `docker exec` has a session of its own, and so does
+//! each run of a cron job. Nothing in the log distinguishes the two unless the user sets
+//! `QUORLITE_CALLER`. Release 0.5.0 reverted such a write, and 0.6.0 ignored it. So that scripts
+//! keep working while a logging job runs, a *routine* write is still ignored, and any other write
+//! is listed as a candidate. A write is routine in either of these cases:
 //!
 //! * Another command has sent the same statements with other values, or the same command did so
 //!   before the caller's write.
-//! * It is a single request that inserted one row, like the first run of a logger.
+//! * It is a single request that inserted one row, like the first run of a logging job.
 //!
 //! This rule never selects the write to revert. It only decides whether to refuse.
 
@@ -15,17 +16,18 @@ use std::collections::BTreeMap;
 
 use super::candidates::FoundWrite;
 
-/// Different statements that are followed. A later one beyond these is not noticed, but so many
-/// different ones include one that is not routine.
+/// The maximum number of kinds of request to track. Further kinds are ignored, because this many
+/// kinds already include one that is not routine.
 const KINDS_MAX: usize = 1024;
 
-/// Takes the writes from the newest to the oldest.
+/// The writes of other sessions, grouped by kind (equal statements apart from their values). Writes
+/// must be added newest first.
 #[derive(Default)]
 pub(super) struct OtherSessions(BTreeMap<u64, SimilarWrites>);
 
 struct SimilarWrites {
     newest: FoundWrite,
-    /// The entry of the oldest one, if there are several.
+    /// The entry of the oldest write of this kind, if there are several.
     oldest: Option<u64>,
     has_several_commands: bool,
 }
@@ -44,8 +46,8 @@ impl OtherSessions {
         }
     }
 
-    /// The newest write of each kind that came after `own`, the newest first. Each comes with
-    /// whether it is routine.
+    /// Returns the newest write of each kind that came after `callers_write`, newest first, each
+    /// with whether it is routine.
     pub(super) fn after(&self, own: &FoundWrite) -> Vec<(&FoundWrite, bool)> {
         let later = self.0.values().filter(|similar| similar.newest.is_after(own));
         let mut all: Vec<_> =

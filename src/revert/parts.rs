@@ -1,21 +1,22 @@
 //! Collects the entries that one client command has written.
 //!
 //! `quorlite script` and `import --batch` write many entries, and `revert last` must revert them
-//! all. Consecutive entries form one range. A write of somebody else in between splits the command
-//! into parts, because a revert of the whole range would revert that write too.
+//! all. Consecutive entries form one range, called a *part*. A write by another sender in between
+//! splits the command into several parts, because reverting the whole range would revert that write
+//! too. For example, a command that wrote entries 1, 2 and 4 has the parts `4` and `1..2`.
 
 use std::collections::HashMap;
 
 use super::sql::RevertTarget;
 use crate::command::sender::CommandId;
 
-/// Each part is a revert of its own, which reads all later writes. More parts would take minutes.
+/// Each part is a separate revert that reads all later writes, so more parts would take minutes.
 pub(super) const PARTS_MAX: usize = 200;
 
-/// Bounds the memory if the history is full of a cron job's runs.
+/// Bounds the memory use when the history is full of a cron job's runs.
 const COMMANDS_MAX: usize = 1024;
 
-/// Takes the requests from the newest to the oldest.
+/// The parts of each command. Requests must be added newest first.
 #[derive(Default)]
 pub(super) struct CommandParts {
     commands: HashMap<CommandId, CommandWrites>,
@@ -25,31 +26,32 @@ pub(super) struct CommandParts {
 
 #[derive(Default)]
 pub(super) struct CommandWrites {
-    /// The newest first. Each begins with a request that changed data.
+    /// The parts, newest first. Each begins with a request that changed data.
     pub(super) parts: Vec<RevertTarget>,
-    /// The newest entry of an open part that has changed nothing so far.
+    /// The newest entry of the part under construction, while that part has changed nothing yet.
     unchanged_end: Option<u64>,
-    /// Whether the command may have written before the oldest request so far.
+    /// Whether the command may have written before its oldest request seen so far.
     pub(super) continues: bool,
 }
 
-/// A request that the history lists.
+/// One request of a client command, as listed in the history.
 #[derive(Clone, Copy)]
 pub(super) struct CommandRequest {
     pub(super) command: CommandId,
-    /// It has a request number if another sender shares its entry.
+    /// Has a request number only if another sender shares the entry.
     pub(super) target: RevertTarget,
     pub(super) has_changed: bool,
     pub(super) continues: bool,
 }
 
 impl CommandParts {
-    /// Notes a request that does not belong to a known command.
+    /// Ends the current part, because a request that belongs to no known command lies in between.
     pub(super) fn interrupt(&mut self) {
         self.open = None;
     }
 
-    /// A command that `is_needed` is collected regardless of the limit on their number.
+    /// Adds a request to its command. If `is_needed`, the command is tracked even beyond
+    /// `COMMANDS_MAX`.
     pub(super) fn note(&mut self, request: CommandRequest, is_needed: bool) {
         let CommandRequest { command, target, has_changed, continues } = request;
         let is_whole_entry = target.request.is_none();
@@ -86,8 +88,8 @@ mod tests {
     use super::*;
     use crate::command::sender::SenderMark;
 
-    /// One letter for each entry from 1 on: `c` changed data, `u` did not, `s` is a request of a
-    /// shared entry, and `x` is another command's.
+    /// Returns the parts of a command. `entries` has one letter per entry, starting at entry 1: `c`
+    /// changed data, `u` did not, `s` is a request in a shared entry, and `x` is another command's.
     fn parts(entries: &str) -> Vec<String> {
         let id = |mark| SenderMark::parse(mark).unwrap().command().unwrap();
         let (own, mut all) = (id("a.+400"), CommandParts::default());

@@ -1,4 +1,4 @@
-//! Why a revert ends early.
+//! The reasons why a revert stops early, with the messages that the user sees.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,11 +8,12 @@ use crate::db::past::PastError;
 use crate::restore::store::ArchiveError;
 use crate::util::advice::{Advice, advice};
 
+/// Returns the suggested command that restores a table to its state before an entry.
 fn restore_table(before: u64) -> Advice {
     advice!("quorlite restore --before {} --table NAME", before)
 }
 
-/// Why nothing is taken back, or why the result is in doubt.
+/// Why nothing was reverted, or why the result of an applied revert could not be confirmed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RevertRefusal {
     #[error(
@@ -87,22 +88,22 @@ pub(crate) enum RevertRefusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RefusalKind {
-    /// Name another entry or request.
+    /// Specify another entry or request.
     Usage,
-    /// Wait for the archive.
+    /// Wait for the archive to catch up.
     Behind,
     /// Try again.
     Unavailable,
-    /// Read an archive that the node does not.
+    /// Use an archive that the node does not read itself.
     OutOfReach,
-    /// Check the rows, because the revert is done.
+    /// Check the affected rows, because the revert has been applied.
     Unchecked,
-    /// Follow its advice.
+    /// Follow the advice in the message.
     #[serde(other)]
     Refused,
 }
 
-/// A refusal, or an error of the client or the node that runs the steps.
+/// Either a refusal, or an error of the client or node that runs the revert.
 #[derive(Debug)]
 pub(crate) enum RevertFailure<E> {
     Refused(RevertRefusal),
@@ -120,11 +121,13 @@ impl RevertRefusal {
         }
     }
 
-    /// Whether a script that is made again may work.
+    /// Whether regenerating the script may make the revert succeed.
     pub(crate) fn may_be_outdated(&self) -> bool {
         matches!(self, Self::Outdated) || matches!(self, Self::Script(why) if why.may_be_outdated())
     }
 
+    /// Returns the refusal for a load (a replacement of the whole database) at or after the start
+    /// of `target`.
     pub(super) fn of_load(load: u64, target: RevertTarget) -> Self {
         if load == target.first {
             Self::IsLoad(load)

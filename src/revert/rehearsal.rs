@@ -1,4 +1,9 @@
-//! Shows a plan the later writes, and tries its script on a view of the live database.
+//! Rehearses a revert before it is applied.
+//!
+//! A plan (`RevertPlan`) initially knows only the states before and after the reverted entries. A
+//! rehearsal passes it the statements written since, and then dry-runs its SQL script on a
+//! disposable copy of the live database. `steps` reads the later writes again just before and after
+//! the real script runs, to detect a concurrent write that invalidates it.
 
 use std::path::PathBuf;
 
@@ -10,19 +15,19 @@ use crate::db::history::LoggedStatement;
 
 pub(super) struct RevertRehearsal {
     pub(super) target: RevertTarget,
-    /// The command that is reverted as a whole, if any.
+    /// The client command that is being reverted as a whole, if any.
     pub(super) command: Option<CommandId>,
-    /// The statements of the same entry that came after the request, the newest first.
+    /// The statements of the same entry that came after the reverted request, newest first.
     pub(super) following: Vec<LoggedStatement>,
-    /// The file in which later statements run again.
+    /// The temporary file in which later statements are replayed.
     pub(super) scratch: PathBuf,
     pub(super) script: PathBuf,
-    /// The last entry of the local past that the plan knows.
+    /// The last entry of the undo log that the plan has taken into account.
     pub(super) known: Option<u64>,
 }
 
 impl RevertRehearsal {
-    /// Returns the live database, and shows the plan what has led to it.
+    /// Passes the later writes to the plan, and returns the path of the live database's copy.
     pub(super) fn prepare<H: RevertHost>(
         &mut self,
         plan: &mut RevertPlan,
@@ -35,7 +40,8 @@ impl RevertRehearsal {
         Ok(live)
     }
 
-    /// Writes the script and tries it. [`Self::prepare`] must have run.
+    /// Writes the script and dry-runs it. [`Self::prepare`] must have run. The inner result is the
+    /// outcome of the dry run.
     pub(super) fn run<H: RevertHost>(
         &self,
         plan: &mut RevertPlan,
@@ -45,19 +51,19 @@ impl RevertRehearsal {
         host.begin_step(&format!("rehearsing {} rows", plan.rows()))?;
         let live = source.live(host)?;
         let mut tried = plan.dry_run(&live, &self.script);
-        // Only the rehearsal shows which rows stay as they are.
+        // Only the dry run shows which rows are left unchanged.
         if matches!(tried, Ok(()) | Err(RevertError::Hidden(_))) {
             tried = plan.preview.recount(&live).and(tried);
         }
         source.check_reads()?;
-        // After a conflict, the script has been rolled back.
+        // After a conflict the script has been rolled back, so the copy can be reused.
         if !matches!(tried, Err(RevertError::Conflicts { .. })) {
             source.discard_live();
         }
         Ok(tried)
     }
 
-    /// Rehearses a plan that has been made again.
+    /// Rehearses a plan that has been regenerated.
     pub(super) fn prepare_and_run<H: RevertHost>(
         &mut self,
         plan: &mut RevertPlan,
@@ -68,12 +74,13 @@ impl RevertRehearsal {
         self.run(plan, source, host)
     }
 
+    /// Whether `entry` is exactly the last entry that the plan has taken into account.
     pub(super) fn knows(&self, entry: Option<u64>) -> bool {
         entry.is_some() && entry == self.known
     }
 
-    /// Shows the later writes to the plan, and returns whether its script still holds. Once that
-    /// has run, only the writes count that came `before_script`.
+    /// Passes the later writes to the plan, and returns whether its script is still valid. Once the
+    /// script has been applied, only the writes up to the entry `before_script` count.
     pub(super) fn read_later<H: RevertHost>(
         &mut self,
         plan: &mut RevertPlan,
@@ -82,7 +89,8 @@ impl RevertRehearsal {
         before_script: Option<u64>,
     ) -> HostResult<bool, H> {
         let Self { command, following, scratch, target, known, .. } = self;
-        // Such a request has no changes to revert, and its intent goes with its command.
+        // A request of the reverted command that changed nothing has nothing to revert, and must
+        // not be preserved as a later write either.
         let is_reverted_too = |change: &LoggedStatement| {
             command.is_some()
                 && (change.is_unchanged || !change.may_have_changed())

@@ -1,4 +1,7 @@
-//! What a revert has found and done so far. A node sends it as JSON, and the client prints it.
+//! The report of what a revert has found and done so far.
+//!
+//! Each step of a revert adds to the report. A node sends it as JSON and the client prints it, so
+//! the field names are part of the API.
 
 use std::collections::BTreeSet;
 
@@ -18,34 +21,38 @@ use crate::restore::Point;
 pub(crate) struct RevertReport {
     /// `None` until the last write is found.
     pub(crate) target: Option<RevertTarget>,
-    /// The other parts of the last command, the newest first. Other writes lie between them.
+    /// The other parts (ranges of entries) of the last command, newest first. Writes by other
+    /// senders lie between them.
     pub(crate) earlier_parts: Vec<RevertTarget>,
-    /// Whether `choice` names later commands that were not chosen.
+    /// Whether `choice` mentions later commands that were not chosen.
     pub(crate) has_skipped: bool,
-    /// The entry that the revert itself has written, if that is known.
+    /// The entry that the revert itself has written, if known.
     pub(crate) revert_entry: Option<u64>,
-    /// How the last write was chosen.
+    /// A description of how the last write was chosen.
     pub(crate) choice: String,
-    /// Why the caller may mean another write than that.
+    /// Set if the choice is ambiguous: a line with the reason, then one line for each candidate.
     pub(crate) doubt: Option<String>,
-    /// For each line of the doubt after its first: the write, if it can be reverted.
+    /// For each candidate listed in `doubt`, its target if it can be reverted.
     pub(crate) candidates: Vec<Option<RevertTarget>>,
-    /// The requests and the changes, for a reader.
+    /// The requests and their changes, as text for the user.
     pub(crate) preview: String,
     /// The fields of `quorlite revert --json` that are known so far.
     pub(crate) fields: Option<RevertFields>,
-    /// A checksum of the preview. A revert that is given it does just that, or nothing.
+    /// A checksum of the preview. A revert that is given this checksum makes exactly the previewed
+    /// changes or none.
     pub(crate) shown: String,
     pub(crate) is_reverted: bool,
-    /// Set if `--conflicts` is given, or would be accepted.
+    /// The numbers of conflict-free and conflicting rows. Set if `--conflicts` is given or would be
+    /// accepted.
     pub(crate) doubts: Option<DoubtCounts>,
-    /// Set if `--conflicts` would revert nothing.
+    /// The alternative advice, if `--conflicts` would revert nothing.
     pub(crate) remedy: Option<Remedy>,
-    /// Whether another write has outdated the script.
+    /// Whether a concurrent write has invalidated the script.
     pub(crate) is_outdated: bool,
-    /// The earlier revert whose file of conflicts is only written again.
+    /// The entry of an earlier revert of the same target, if this run only writes its conflicts
+    /// file again.
     pub(crate) reverted_by: Option<u64>,
-    /// The length of that file, which follows the report.
+    /// The length of the conflicts file, which follows the report in the response.
     pub(crate) conflicts_bytes: u64,
     /// The changes of the preview.
     #[serde(skip)]
@@ -53,11 +60,11 @@ pub(crate) struct RevertReport {
     pub(crate) refusal: Option<(RefusalKind, String)>,
 }
 
-/// A field is absent until a step has found it.
+/// The output of `quorlite revert --json`. A field is absent until a step has computed it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RevertFields {
-    /// The statements of each request, which are only passed on.
+    /// The statements of each request. They are only passed through, so they stay untyped.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub(crate) requests: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -68,24 +75,24 @@ pub(crate) struct RevertFields {
     pub(crate) doubtful_statements: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) new_ids: Option<Vec<NewId>>,
-    /// The first of them, which are only passed on.
+    /// The first few conflicts. They are only passed through, so they stay untyped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) conflicts: Option<Vec<Value>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     conflict_count: Option<u64>,
-    /// The keys of a newer release, which `--json` passes on.
+    /// Keys added by a newer release, which `--json` passes through.
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
 
-/// The answer of a preview with `progress`.
+/// The response to a preview request with the `progress` parameter.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RevertStep {
     /// Empty while no revert runs.
     pub(crate) step: String,
 }
 
-/// The body of `/db/archive/keys`.
+/// The request body of `/db/archive/keys`, which checks tables for reused keys.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SameRowsRequest {
@@ -96,7 +103,7 @@ pub(crate) struct SameRowsRequest {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SameRowsAnswer {
     pub(crate) since: Point,
-    /// The tables in which no key has passed to another row, in lower case.
+    /// The lower-case names of the tables in which no key has been reused by another row.
     pub(crate) same_rows: BTreeSet<String>,
     #[serde(default)]
     pub(crate) reused: ReusedParents,
@@ -112,7 +119,7 @@ impl RevertReport {
         }
     }
 
-    /// Whether `--conflicts` is the way out of its refusal.
+    /// Whether `--conflicts` would get past the refusal in this report.
     pub(crate) fn offers_conflicts(&self) -> bool {
         !self.is_reverted && self.remedy.is_none() && (self.doubts.is_some() || self.is_outdated)
     }
@@ -124,7 +131,7 @@ impl RevertReport {
                 let fields = self.fields.get_or_insert_default();
                 fields.conflicts = Some(first.iter().map(|it| json!(it)).collect());
                 fields.conflict_count = Some(*count);
-                // The other conflicts follow from this one.
+                // The target is already reverted, which causes all the other conflicts.
                 if let Some(done) = first.iter().find(|it| it.why.ends_with(TAKEN_BACK)) {
                     self.preview.clear();
                     why = format!("{}; quorlite history --grep revert lists the reverts", done.why);
@@ -138,7 +145,8 @@ impl RevertReport {
         self.refusal = Some((refusal.kind(), why));
     }
 
-    /// Puts the doubt before a `refusal`, whose advice may be for the wrong write.
+    /// Prefixes `refusal` with the list of candidates, if any, because its advice may refer to the
+    /// wrong write.
     pub(crate) fn after_doubt(&self, refusal: &str) -> String {
         match &self.doubt {
             Some(doubt) => {
@@ -148,7 +156,7 @@ impl RevertReport {
         }
     }
 
-    /// The sentence for a refusal that has come before any change.
+    /// Returns the message for a refusal that occurred before anything was changed.
     pub(crate) fn nothing_changed(&self, why: &str) -> String {
         let what = self.target.map_or_else(|| "the last write".to_owned(), |it| it.to_string());
         format!("nothing was changed; cannot revert {what}: {why}")
@@ -161,7 +169,7 @@ mod tests {
 
     #[test]
     fn the_fields_are_passed_on_as_they_came() {
-        // Release 0.5.0 wrote all keys but `newer`.
+        // Release 0.5.0 wrote all of these keys except `newer`.
         let changes = json!({ "differences": [], "equal": true, "pragmas": {}, "newer": 1 });
         let all = json!({
             "changes": changes, "conflict_count": 1, "doubtful_statements": [], "kept_statements": ["a"],

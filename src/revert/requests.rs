@@ -1,6 +1,9 @@
-//! The requests that a revert takes back, and whether they belong together.
+//! Lists the requests that a revert would undo, and decides whether they belong together.
 //!
-//! A request is the list of its statements, as the history shows them.
+//! A log entry can hold the requests of several clients, and a range of entries can include other
+//! people's writes. Such a target is reverted only if the user confirms it, so this module detects
+//! mixed requests and describes them for the preview and the refusal. A request is represented as
+//! the list of its statements, as recorded in the history.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,19 +18,20 @@ use crate::db::history::LoggedStatement;
 use crate::db::lexer::{self, Kind};
 use crate::db::locks;
 
-/// Requests that a refusal names, and characters of each. They fit on a screen.
+/// The maximum number of requests listed in a refusal, so that they fit on a screen.
 const NAMED_MAX: usize = 20;
+/// The maximum number of characters shown of each request.
 const CHARACTERS_MAX: usize = 100;
 
-/// The requests of an entry, or one of each kind in a range.
+/// The requests of an entry or, for a range, one example of each kind of request (see `kind_of`).
 #[derive(Default)]
 pub(crate) struct RevertedRequests {
     requests: Vec<Vec<LoggedStatement>>,
-    /// For a range: what each of `requests` stands for.
+    /// For a range: the similar requests that each element of `requests` represents.
     repeats: Vec<RequestRepeats>,
-    /// The requests of a range that are of further kinds.
+    /// The number of requests in a range whose kinds did not fit into `requests`.
     unnamed: usize,
-    /// The first two different commands that have sent requests. `None` is an unknown one.
+    /// The first two distinct client commands that sent requests. `None` is an unknown command.
     commands: Vec<Option<CommandId>>,
 }
 
@@ -38,7 +42,7 @@ struct RequestRepeats {
 }
 
 impl RevertedRequests {
-    /// Leaves out the requests that are [`is_idle`].
+    /// Collects the requests of one entry, without those that are [`is_idle`].
     pub(super) fn of_entry(
         mut requests: Vec<Vec<LoggedStatement>>,
         may_hide_changes: bool,
@@ -49,8 +53,8 @@ impl RevertedRequests {
         Self { requests, ..all }
     }
 
-    /// Counts a request of a range. The newest must come first. One that changed nothing counts
-    /// too: it may have set a value that the revert sets back.
+    /// Adds a request of a range. Requests must be added newest first. A request that changed
+    /// nothing counts too, because it may have rewritten a value that the revert resets.
     pub(super) fn count(&mut self, request: Vec<LoggedStatement>, may_hide_changes: bool) {
         if is_idle(&request, may_hide_changes) || is_of_locks(&request) && request[0].is_unchanged {
             return;
@@ -75,7 +79,7 @@ impl RevertedRequests {
         }
     }
 
-    /// Whether the requests may be of different people.
+    /// Whether the requests may come from different senders.
     pub(crate) fn is_shared(&self) -> bool {
         self.requests.len() > 1 && self.only_command().is_none()
     }
@@ -96,7 +100,8 @@ impl RevertedRequests {
         all
     }
 
-    /// The numbers of those that [`Self::lines`] shows. A request that is alone has none.
+    /// Returns the numbers of the requests that [`Self::lines`] shows, or nothing for a range. The
+    /// only request of an entry has no number.
     pub(crate) fn numbers(&self) -> Vec<Option<usize>> {
         let named = if self.repeats.is_empty() { NAMED_MAX } else { 0 };
         self.requests.iter().take(named).map(|all| all[0].request).collect()
@@ -123,9 +128,9 @@ impl RevertedRequests {
     }
 }
 
-/// Whether a request has only read, or was undone. One that matched no row is not idle: it may be
-/// the one that the user means. A trigger can keep work of a statement that failed, so the caller
-/// says whether the schema `may_hide_changes`.
+/// Whether a request only read, or was rolled back. A request that matched no row is not idle,
+/// because it may be the one that the user means. A trigger can preserve the work of a failed
+/// statement, so `may_hide_changes` specifies whether the schema allows that.
 pub(super) fn is_idle(request: &[LoggedStatement], may_hide_changes: bool) -> bool {
     let may_have_worked = |outcome: StatementOutcome| {
         outcome.is_write()
@@ -135,7 +140,7 @@ pub(super) fn is_idle(request: &[LoggedStatement], may_hide_changes: bool) -> bo
     request.iter().all(|text| text.is_bookkeeping() || !text.has_outcome(may_have_worked))
 }
 
-/// The client command that has sent a request, if its client said so.
+/// Returns the client command that sent a request, if the client identified it.
 pub(super) fn command_of(request: &[LoggedStatement]) -> Option<CommandId> {
     SenderMark::parse(request.first()?.sender.as_deref()?)?.command()
 }
@@ -144,7 +149,8 @@ pub(super) fn is_of_locks(request: &[LoggedStatement]) -> bool {
     request.iter().all(|statement| locks::is_lock_sql(&statement.sql))
 }
 
-/// The same for requests of one sender whose statements differ only in their values and number.
+/// Returns a hash that is equal for requests of one sender whose statements differ only in their
+/// values and in how often they occur.
 pub(super) fn kind_of(request: &[LoggedStatement]) -> u64 {
     let shape = |statement: &LoggedStatement| {
         let mut hasher = DefaultHasher::new();
@@ -166,12 +172,12 @@ pub(super) fn kind_of(request: &[LoggedStatement]) -> u64 {
     request.iter().map(shape).collect::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
 }
 
-/// The request must have a statement.
+/// Returns the entry and request number of `request`, which must not be empty.
 pub(super) fn target_of(request: &[LoggedStatement]) -> RevertTarget {
     RevertTarget::entry(request[0].entry, request[0].request)
 }
 
-/// The beginning of a request, and its user.
+/// Returns the start of a request's SQL and its user, on one line.
 pub(super) fn line_of(request: &[LoggedStatement]) -> String {
     let texts = request.iter().filter(|one| !one.is_bookkeeping()).map(|one| {
         let sql = one.sql.trim_end().trim_end_matches(';');

@@ -1,11 +1,16 @@
-//! The states and statements that a revert needs, from the local past or from an archive.
+//! Provides the historical states and statements that a revert needs.
 //!
-//! From the local past, only the changed pages are read. A whole table is read if thousands of its
-//! rows or its definition have changed, if it has no primary key, or if a foreign key or a trigger
-//! has no index to use. A changed row that is longer than a page may need the whole database.
+//! They come either from the undo log (a node's local record of old page versions) or from an
+//! archive (the Raft log stored with the backups). `RevertHost` abstracts what differs between
+//! running the revert in a node and in the client.
 //!
-//! With an archive, only the statements tell whether a key was reused. An archive also cannot show
-//! that a restore was undone.
+//! With the undo log, normally only the changed pages are read. A whole table is read if thousands
+//! of its rows or its definition have changed, if it has no primary key, or if a foreign key or a
+//! trigger has no index to use. A changed row that is longer than a page may require reading the
+//! whole database.
+//!
+//! With an archive, only the statements show whether a key was reused. An archive also cannot show
+//! that a load (a replacement of the whole database) was undone.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -24,48 +29,50 @@ use crate::restore::log_file::is_load;
 use crate::restore::store::ArchiveError;
 use crate::storage::checked_file::CheckedFile;
 
-/// The client or the node that runs a revert. Its files must last as long as the revert does.
+/// The client or node that runs a revert. The files that it returns must exist until the revert
+/// ends.
 pub(crate) trait RevertHost {
     type Error: From<ArchiveError>;
 
-    /// The leader's history from the entry `last` backwards.
+    /// Returns one page of the leader's history, from the entry `last` backwards.
     fn page(&mut self, last: u64) -> Result<HistoryPage, Self::Error>;
-    /// Rebuilds the state after an entry.
+    /// Rebuilds the state after `entry` from the archive.
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, Self::Error>;
-    /// Makes a copy of the live database, which the dry run changes.
+    /// Makes a copy of the live database for the dry run to modify.
     fn copy_live(&mut self) -> Result<PathBuf, Self::Error>;
-    /// Names a file that may be written.
+    /// Returns the path of a temporary file that the revert may write.
     fn scratch(&mut self) -> Result<PathBuf, Self::Error>;
-    /// Tells the user what comes next. Fails if nobody waits for it any more.
+    /// Reports the next step to the user. Fails if nobody is waiting for the result any more.
     fn begin_step(&mut self, step: &str) -> HostResult<(), Self>;
-    /// Lets other writes wait until a script has run, if the host can.
+    /// Blocks other writes until a script has run, if this implementation is able to.
     fn hold_writes(&mut self) -> HostResult<(), Self>;
-    /// Takes the file of `--conflicts`, in place of an earlier one.
+    /// Stores the file for `--conflicts`, replacing any earlier one.
     fn keep_conflicts(&mut self, file: CheckedFile) -> HostResult<(), Self>;
-    /// Runs a script on the cluster. Returns its entry, if the host learns that.
+    /// Runs a script on the cluster. Returns its log entry, if that is known.
     fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self>;
     fn describe(error: Self::Error) -> String;
 }
 
 pub(crate) type HostResult<T, H> = Result<T, RevertFailure<<H as RevertHost>::Error>>;
 
-/// Where the past comes from.
+/// The source of historical states and statements for one revert.
 pub(crate) struct RevertSource {
     records: PastRecords,
-    /// No load has come up to this entry.
+    /// The last entry that has been checked for loads.
     checked: u64,
-    /// The states whose paths were given out.
+    /// Keeps alive the states whose paths have been returned to callers.
     states: Vec<VirtualDatabase>,
-    /// The live database, until a dry run has changed it.
+    /// The copy of the live database, kept until a dry run has modified it.
     live: Option<ScratchCopy>,
-    /// Each begins with a restore, and ends with the one that has brought the database back.
+    /// Ranges of entries without lasting effect. Each begins with a load and ends with the load
+    /// that restored the previous database.
     undone: Vec<RangeInclusive<u64>>,
-    /// The local past is read as if it ended here.
+    /// The undo log is read as if it ended at this entry.
     end: u64,
 }
 
 enum PastRecords {
-    /// The changes of the dry run spill into `folder`.
+    /// The node's undo log. The dry run's changes spill into `dir`.
     Local {
         past: LocalPast,
         node: Handle,
@@ -94,7 +101,7 @@ impl RevertSource {
         }
     }
 
-    /// The last entry of the local past that counts.
+    /// Returns the last entry of the undo log that is not ignored, or `None` for an archive.
     pub(super) fn newest(&self) -> Option<u64> {
         self.local_past().map(|past| past.newest().entry.min(self.end))
     }
@@ -103,7 +110,8 @@ impl RevertSource {
         &self.undone
     }
 
-    /// Ignores this entry and all later ones. Returns false for an archive, which cannot.
+    /// Ignores `entry` and all later entries. Returns false for an archive, which does not support
+    /// this.
     pub(super) fn end_before(&mut self, entry: u64) -> bool {
         self.end = entry - 1;
         self.discard_live();
@@ -123,7 +131,7 @@ impl RevertSource {
         }
     }
 
-    /// Takes in what was written meanwhile, and returns the last entry that the source has.
+    /// Picks up the entries written in the meantime, and returns the last available entry.
     pub(super) fn catch_up<H: RevertHost>(&mut self) -> HostResult<u64, H> {
         Ok(match &mut self.records {
             PastRecords::Local { past, node, .. } => {
@@ -134,8 +142,8 @@ impl RevertSource {
         })
     }
 
-    /// Catches up. Refuses unless the target and all later entries can be read, and none of them
-    /// has replaced the database for good.
+    /// Catches up, and then refuses unless the target and all later entries are readable and none
+    /// of them has permanently replaced the database.
     pub(crate) fn check<H: RevertHost>(
         &mut self,
         target: RevertTarget,
@@ -172,7 +180,7 @@ impl RevertSource {
         Ok(())
     }
 
-    /// The states before and after the target's entries.
+    /// Returns the paths of the states before and after the target's entries.
     pub(super) fn states<H: RevertHost>(
         &mut self,
         target: RevertTarget,
@@ -198,7 +206,7 @@ impl RevertSource {
         }
     }
 
-    /// The live database, in a form that the dry run may change.
+    /// Returns the path of a copy of the live database that the dry run may modify.
     pub(super) fn live<H: RevertHost>(&mut self, host: &mut H) -> HostResult<PathBuf, H> {
         let live = match (self.live.take(), &self.records) {
             (Some(live), _) => live,
@@ -213,7 +221,8 @@ impl RevertSource {
         Ok(self.live.insert(live).path().to_owned())
     }
 
-    /// Fails if a page of a state could not be read. Nothing that was found in them counts then.
+    /// Fails if a page of any state could not be read, which invalidates all results derived from
+    /// the states.
     pub(super) fn check_reads(&self) -> Result<(), RevertRefusal> {
         let live =
             if let Some(ScratchCopy::Virtual(live)) = &self.live { Some(live) } else { None };
@@ -233,8 +242,8 @@ impl RevertSource {
         }
     }
 
-    /// Visits the statements after one entry and up to another, the newest first. A part that an
-    /// archive lacks looks like a request that is cut.
+    /// Visits the statements of the entries in `(after, up_to]`, newest first. A gap in an archive
+    /// is visited as a truncated request.
     pub(super) fn visit<H: RevertHost>(
         &self,
         (after, up_to): (u64, u64),
@@ -278,15 +287,15 @@ fn has_same_rows(past: &LocalPast, entries: [u64; 2]) -> bool {
         && one.failure().or(other.failure()).is_none()
 }
 
-/// What a node's log says of the entries that the archive does not have yet.
+/// A summary of the entries in the leader's Raft log that the archive does not have yet.
 #[derive(Default)]
 struct NodeLog {
     /// The newest entry that changed data, or 0.
     newest: u64,
-    /// The newest of them that the node no longer has, or 0. A load cuts the log, so one may hide
-    /// there until the archive has this entry.
+    /// The newest such entry that the node no longer has, or 0. A load truncates the log, so these
+    /// entries may include a load until the archive has caught up with this entry.
     forgotten: u64,
-    /// The newest first.
+    /// The entries that replaced the database, newest first.
     loads: Vec<u64>,
 }
 
@@ -321,8 +330,8 @@ impl NodeLog {
         }
     }
 
-    /// Checks that the archive, which goes up to `end`, has the target and all later entries that
-    /// the log lacks. Returns the entry up to which no load has come.
+    /// Checks that the archive, which ends at `end`, has the target and all later entries that are
+    /// missing from the log. Returns the entry up to which no load has occurred.
     fn check(
         &self,
         target: RevertTarget,

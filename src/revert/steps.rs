@@ -1,4 +1,12 @@
-//! The steps of a revert: plan it, rehearse it, and apply it. Each adds to the report.
+//! Drives a revert through its three steps, each of which adds to the `RevertReport`.
+//!
+//! 1. `PlannedRevert::new` compares the states before and after the target entries.
+//! 2. `rehearse` generates the SQL script and dry-runs it on a copy of the live database. With
+//!    `--conflicts`, it excludes conflicting rows until the script succeeds.
+//! 3. `apply` runs the script on the cluster.
+//!
+//! Other clients may write between these steps. `apply` therefore reads the later writes again
+//! before the script runs, and once more afterwards if another entry came just before it.
 
 use std::io::Write as _;
 
@@ -14,8 +22,8 @@ use crate::compare::report as differences;
 use crate::db::history::LoggedStatement;
 use crate::db::virtual_file::ScratchCopy;
 
-/// With `--conflicts`, a script that another write has outdated is made again. On a node that
-/// happens once, because other writes then wait.
+/// With `--conflicts`, a script that a concurrent write has invalidated is regenerated, up to this
+/// many attempts. On a node that happens at most once, because other writes are then blocked.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
 
 pub(crate) struct PlannedRevert {
@@ -24,13 +32,13 @@ pub(crate) struct PlannedRevert {
     target: RevertTarget,
     rehearsal: RevertRehearsal,
     doubts: RevertDoubts,
-    /// The states around one request.
+    /// Keeps alive the states before and after one request, if only that request is reverted.
     _separated: Option<[ScratchCopy; 2]>,
     is_rehearsed: bool,
 }
 
 impl PlannedRevert {
-    /// Finds what the target has changed. [`RevertSource::check`] must have passed.
+    /// Finds what the target has changed. [`RevertSource::check`] must have succeeded.
     pub(crate) fn new<H: RevertHost>(
         target: RevertTarget,
         options: RevertOptions,
@@ -94,7 +102,7 @@ impl PlannedRevert {
         })
     }
 
-    /// Refuses to take back requests together that may be of different people.
+    /// Refuses if the target includes requests that may come from different senders.
     pub(crate) fn check_unshared(&self) -> Result<(), RevertRefusal> {
         let lines = self.requests.lines();
         if !self.requests.is_shared() {
@@ -106,8 +114,8 @@ impl PlannedRevert {
         }
     }
 
-    /// Writes a script that works on the live data, without changing them. If it `is_applied_next`, a
-    /// long one need not be tried.
+    /// Writes the script and checks that it works on the live data, without modifying that data. If
+    /// `is_applied_next`, the dry run of a large script may be skipped.
     pub(crate) fn rehearse<H: RevertHost>(
         &mut self,
         is_applied_next: bool,
@@ -117,7 +125,7 @@ impl PlannedRevert {
     ) -> HostResult<(), H> {
         let Self { plan, rehearsal, doubts, .. } = self;
         let mut live = rehearsal.prepare(plan, source, host)?;
-        // The answer may have been lost, and the file with it.
+        // The response to the earlier revert may have been lost, along with its conflicts file.
         if plan.writes_conflicts()
             && let Some(earlier) = plan.reverted_with_file()
             && source.end_before(earlier)
@@ -147,8 +155,9 @@ impl PlannedRevert {
         Ok(())
     }
 
-    /// Finds the rows in doubt. Without `--conflicts`, it only counts them for the refusal, and looks
-    /// for another remedy if that option would revert nothing.
+    /// Excludes the conflicting rows from the plan after the dry run has failed with `error`.
+    /// Without `--conflicts`, it only counts them for the refusal, and looks for another remedy if
+    /// that option would revert nothing.
     fn settle<H: RevertHost>(
         &mut self,
         why: RevertError,
@@ -165,7 +174,7 @@ impl PlannedRevert {
             doubts.settle(plan, &why, |plan| rehearsal.prepare_and_run(plan, source, host));
         source.check_reads()?;
         let counts = settled.and_then(|()| Ok(doubts.counts(plan)?));
-        // A conflict of definitions alone leaves nothing to do.
+        // If only schema definitions conflict, `--conflicts` has nothing to do.
         report.doubts =
             counts.as_ref().ok().copied().filter(|it| it.in_doubt > 0 || !plan.is_empty());
         if plan.writes_conflicts() {
@@ -179,8 +188,8 @@ impl PlannedRevert {
         Err(why.into())
     }
 
-    /// Runs the script, unless it no longer fits what was written during the rehearsal or a
-    /// question. [`RevertSource::check`] must have passed just before.
+    /// Runs the script, unless writes during the rehearsal or the user's confirmation have
+    /// invalidated it. [`RevertSource::check`] must have succeeded just before.
     pub(crate) fn apply<H: RevertHost>(
         &mut self,
         source: &mut RevertSource,
@@ -244,7 +253,7 @@ impl PlannedRevert {
         report.revert_entry = host.apply(&rehearsal.script)?;
         let previous = report.revert_entry.map(|entry| entry.saturating_sub(1));
         report.is_reverted = true;
-        // Such a write may also have come just before the script.
+        // A write that invalidates the script may also have been committed just before it.
         let holds = if rehearsal.knows(previous) {
             Ok(true)
         } else {
@@ -271,17 +280,18 @@ impl PlannedRevert {
         fields.changes = Some(differences::describe(&self.plan.preview));
         report.differences.clone_from(&self.plan.preview.differences);
         text.extend(self.plan.kept_statements().concat().bytes());
-        // The user has agreed that rows stay, and each write of the application may add one.
+        // The checksum omits the rows, because the user has agreed to leave conflicting rows
+        // unchanged, and each write by the application may add one.
         if self.plan.writes_conflicts() {
             text.clear();
         }
-        // The requests have their times, which tell them from those of another timeline.
+        // The requests include their times, which distinguish them from those of another timeline.
         write!(text, "{}", fields.requests)?;
         report.shown = format!("{:08x}", crc32c::crc32c(&text));
         Ok(())
     }
 
-    /// Says what becomes of later writes.
+    /// Reports how the revert affects later writes.
     fn report_later(&self, report: &mut RevertReport) {
         let fields = report.fields.get_or_insert_default();
         fields.kept_statements = Some(self.plan.kept_statements());

@@ -1,6 +1,8 @@
-//! A failed request to an object store: its class and its message.
+//! The error type for requests to an object store: a class and a message for the operator.
 //!
-//! The protocols need finer classes than the users of a backend, who get a [`BackendError`].
+//! The S3 and GCS clients need finer classes than the users of a backend, for example to decide
+//! whether to retry or to abort an upload. Errors are converted to [`BackendError`] when they leave
+//! the backend.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,7 +10,7 @@ use std::time::Duration;
 use crate::backends::BackendError;
 use crate::duration;
 
-/// Characters of a service's message that are shown.
+/// The maximum number of characters that are quoted from a service's message.
 const MESSAGE_MAX: usize = 300;
 
 /// The class of a failure, which decides what the caller does next.
@@ -20,15 +22,16 @@ pub(in crate::backends) enum BucketErrorKind {
     Missing,
     /// There is no such bucket.
     NoBucket,
-    /// The credentials lack permission.
+    /// The credentials do not permit the request.
     Denied,
     /// A precondition failed: the object has changed.
     Changed,
-    /// The service says that it lacks a feature that the request uses.
+    /// The service reports that it does not support a feature that the request uses.
     Unsupported,
     /// Any other failure. It is not retried.
     Permanent,
-    /// The service may still be working on the request, so the upload must not be aborted.
+    /// The outcome is unknown. The service may still be working on the request, so the upload must
+    /// not be aborted.
     Unknown,
 }
 
@@ -47,11 +50,12 @@ impl BucketError {
         Self { kind, code: String::new(), text }
     }
 
+    /// A permanent failure that arose on this host, not at the service.
     pub(in crate::backends) fn local(text: impl Display) -> Self {
         Self::new(BucketErrorKind::Permanent, text.to_string())
     }
 
-    /// A permanent failure of the operation that `context` names.
+    /// A permanent failure of the operation that `context` describes.
     pub(in crate::backends) fn of(context: &str, why: impl Display) -> Self {
         Self::new(BucketErrorKind::Permanent, format!("{context}: {why}"))
     }
@@ -74,7 +78,7 @@ impl BucketError {
             }
             error => format!("{host}: {error}"),
         };
-        // A clock that is far off fails in TLS, before the service can say so.
+        // If our clock is far off, certificate validation fails before the service can report it.
         let is_of_time = why.contains("not valid yet") || why.contains("expired");
         let hint = is_of_time.then_some("check the clock of this machine");
         Self::transient(format!("{context}: {why}")).advise(hint)
@@ -84,7 +88,7 @@ impl BucketError {
         Self::new(BucketErrorKind::Transient, text)
     }
 
-    /// An error response, quoted in the service's own words.
+    /// An error response from the service. The message quotes its status, code and text.
     pub(in crate::backends) fn of_service(
         context: &str,
         kind: BucketErrorKind,
@@ -137,7 +141,8 @@ impl From<BucketError> for BackendError {
     }
 }
 
-/// Turns what the keys may not ask, or the service does not know, into `None`.
+/// For optional requests: turns every non-transient failure, such as a missing permission or an
+/// unsupported feature, into `None`.
 pub(in crate::backends) fn if_offered<T>(
     answer: Result<T, BucketError>,
 ) -> Result<Option<T>, BucketError> {
@@ -147,7 +152,8 @@ pub(in crate::backends) fn if_offered<T>(
     }
 }
 
-/// Shortens a service's words. Control characters could inject terminal escapes into the log.
+/// Truncates a service's message and replaces its control characters, which could inject terminal
+/// escapes into the log.
 pub(in crate::backends) fn printable(words: &str) -> String {
     words.chars().take(MESSAGE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

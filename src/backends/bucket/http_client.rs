@@ -1,7 +1,11 @@
-//! Sends the HTTP requests of an object store.
+//! The HTTP client that the S3 and GCS backends share.
 //!
-//! Every phase has a timeout, and shutdown cancels the request. Messages never show a URL, because
-//! it may hold a signature or the secret name of an upload.
+//! A backup must neither hang on a dead connection nor delay shutdown, so every phase of a request
+//! has a timeout, and shutdown cancels the request. The client also applies the upload rate limit
+//! and the `Retry-After` pauses of the target's `Link`.
+//!
+//! Error messages never include a URL, because it may contain a signature or the secret ID of a
+//! resumable upload.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -23,7 +27,7 @@ use crate::{outbound, proxy, tls};
 /// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// Connections that stay open, enough for a restore that fetches files ahead.
+/// The number of idle connections kept open, enough for a restore that prefetches files.
 const IDLE_CONNECTIONS_MAX: usize = 10;
 
 /// Idle timeout of a connection.
@@ -32,22 +36,25 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the service to assemble the parts of a large object.
 pub(in crate::backends) const COMPLETE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A request may stand still for as long as its body takes at this rate, in bytes per second.
-/// Buffers on the way hide its progress, and a new connection would have to send all of it again.
+/// The slowest upload rate that is tolerated, in bytes per second. A request may show no progress
+/// for as long as its body takes at this rate, because network buffers hide its progress and a new
+/// connection would have to send the whole body again.
 const RATE_MIN: u64 = 2 << 10;
 
-/// The limit of that time. Linux itself gives a connection up after about 15 minutes.
+/// The upper bound of the time allowed by `RATE_MIN`. Linux itself abandons a connection after
+/// about 15 minutes.
 const BODY_STALL_MAX: Duration = Duration::from_mins(10);
 
 /// Size limit of a buffered response. A list of 1,000 uploads needs half of it.
 pub(in crate::backends) const ANSWER_BYTES_MAX: u64 = 2 << 20;
 
-/// An HTTP client that knows no service's protocol.
+/// An HTTP client that is independent of any service's protocol.
 #[derive(Clone)]
 pub(in crate::backends) struct BucketHttpClient {
     agent: Agent,
     stall_timeout: Duration,
-    /// Whether a catalogue that was cut short is asked for again. A restore fails instead.
+    /// Whether a truncated download of a small file, such as the catalogue, is retried. A restore
+    /// fails instead.
     pub(super) rereads: bool,
     pub(in crate::backends) stop: Stop,
     pub(in crate::backends) link: Link,
@@ -75,7 +82,8 @@ impl<'a> BucketRequest<'a> {
 }
 
 impl BucketHttpClient {
-    /// `authorities` are CA certificates in PEM, or their file. `None` uses the system's.
+    /// `authorities` holds CA certificates in PEM, or the path of such a file. `None` uses the
+    /// system's certificates.
     pub(in crate::backends) fn new(
         authorities: Option<String>,
         purpose: &BackendPurpose,
@@ -121,7 +129,7 @@ impl BucketHttpClient {
         Ok(done.expect("an attempt has succeeded"))
     }
 
-    /// Sleeps before a retry that follows `earlier` ones, or fails early on shutdown.
+    /// Sleeps for the backoff delay after `earlier_retries` retries. Fails early on shutdown.
     pub(in crate::backends) fn pause(&self, earlier: u32) -> Result<(), BucketError> {
         retry::pause(retry::backoff(earlier), &self.stop, &|| true).map(drop)
     }
@@ -184,7 +192,8 @@ impl BucketHttpClient {
         Ok(answer)
     }
 
-    /// Watches a request until the returned worker is dropped.
+    /// Starts a thread that reports the progress of the current request and aborts it if it stalls
+    /// during shutdown. The thread runs until the returned worker is dropped.
     fn watch(&self, context: &str) -> io::Result<Worker> {
         let (own, context) = (self.clone(), context.to_owned());
         Worker::spawn("transfer", Duration::MAX, move |sleeper| {
@@ -234,7 +243,7 @@ impl BucketResponse {
         streams::start(self.body.into_reader(), bytes_max)
     }
 
-    /// Reads the body as text, truncated to `ANSWER_BYTES_MAX`.
+    /// Reads the body as text, truncated to `RESPONSE_BYTES_MAX`.
     pub(in crate::backends) fn text(self) -> io::Result<String> {
         Ok(String::from_utf8_lossy(&self.bytes(ANSWER_BYTES_MAX)?).into_owned())
     }
@@ -247,7 +256,7 @@ impl BucketResponse {
     }
 }
 
-/// A request body that fails on shutdown.
+/// A request body that counts the bytes sent and fails on shutdown.
 struct StoppableBody<'a> {
     left: &'a [u8],
     client: &'a BucketHttpClient,

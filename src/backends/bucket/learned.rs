@@ -1,10 +1,12 @@
-//! What the answers of a service have shown. All threads of a target share it until they end.
+//! What the client has learned about an object store from its responses. The state is kept in
+//! memory, and is shared by all threads that use the same backup target.
 //!
-//! * If a refusal's `Date` is far from our clock, requests are signed with the service's time. TLS
-//!   still needs a clock within the life of the certificate.
-//! * After `Retry-After`, all requests to the target pause.
-//! * After a service has refused a conditional write, as Backblaze B2 does, the name is looked up
-//!   before each such upload. Two writers in the same moment can then replace each other's file.
+//! * If the `Date` header of a rejected request is far from our clock, later requests are signed
+//!   with the service's time. TLS still needs our clock to be within the certificate's validity.
+//! * After a `Retry-After` header, all requests to the target pause.
+//! * After a service has rejected a conditional write as unsupported, as Backblaze B2 does, the
+//!   client checks the name with a separate request before each such upload. Two simultaneous
+//!   writers can then overwrite each other's file.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -20,10 +22,11 @@ use crate::{duration, os};
 /// A smaller difference between the clocks may be only the delay of the request.
 const SKEW_SECONDS_MIN: u64 = 120;
 
-/// The longest pause that `Retry-After` gets. A wrong value must not end the backups for days.
+/// The longest `Retry-After` that is obeyed, so that a wrong value cannot stop backups for days.
 const RETRY_AFTER_MAX: Duration = Duration::from_mins(1);
 
-/// The difference that was reported last. One command may open a target several times.
+/// The clock offset that was seen last. It is global to avoid repeated warnings, because one
+/// command may open a target several times.
 static WARNED_SECONDS: AtomicI64 = AtomicI64::new(0);
 
 pub(in crate::backends) const SET_CLOCK: &str = "set it (with NTP, for example)";
@@ -32,20 +35,22 @@ pub(in crate::backends) const SET_CLOCK: &str = "set it (with NTP, for example)"
 pub(in crate::backends) struct LearnedService {
     /// By how much the service's clock is ahead of ours.
     seconds_ahead: AtomicI64,
-    /// No request is sent before this.
+    /// No request is sent before this time.
     paused_until: Mutex<Option<Instant>>,
-    /// The headers of conditions that a PUT must not have.
+    /// The precondition headers, such as `if-match`, that the service does not support in a PUT.
     pub(in crate::backends) lacking_conditions: Mutex<BTreeSet<String>>,
 }
 
 impl LearnedService {
-    /// The service's time, in seconds since 1970. It serves only to sign requests.
+    /// The service's time, in seconds since 1970. Use it only for dealings with the service, such
+    /// as signing requests.
     pub(in crate::backends) fn now(&self) -> i64 {
         own_seconds().saturating_add(self.seconds_ahead.load(Relaxed))
     }
 
-    /// Takes the time of a `refusal` if it is far from the `expected`, and returns whether it is.
-    /// That also ends a correction once our clock has been set.
+    /// Adopts the time in the `Date` header of `refusal` if it is far from `expected`, and returns
+    /// whether it did, so that the caller can sign the request again. This also cancels an earlier
+    /// correction once our own clock has been fixed.
     pub(in crate::backends) fn corrects_time(
         &self,
         refusal: &BucketResponse,
@@ -65,7 +70,7 @@ impl LearnedService {
         true
     }
 
-    /// Notes the `Retry-After` of a failure.
+    /// Records the `Retry-After` header of a failed request, if there is one.
     pub(super) fn note_pause(&self, answer: &BucketResponse) {
         let Some(value) = answer.header("retry-after") else { return };
         let now = answer.header("date").and_then(http_seconds).unwrap_or_else(|| self.now());
@@ -84,7 +89,8 @@ pub(in crate::backends) fn http_seconds(date: &str) -> Option<i64> {
     Some(DateTimeParser::new().parse_timestamp(date).ok()?.as_second())
 }
 
-/// Says how far our clock is from `theirs`, in seconds since 1970; `None` if it is close.
+/// Returns a message that describes how far our clock is from `service_time` (in seconds since
+/// 1970), or `None` if the clocks are close.
 pub(in crate::backends) fn wrong_clock(theirs: i64) -> Option<String> {
     let now = own_seconds();
     let skew = Some(now.abs_diff(theirs)).filter(|&skew| skew >= SKEW_SECONDS_MIN)?;
@@ -97,7 +103,7 @@ fn own_seconds() -> i64 {
     os::unix_milliseconds() / 1000
 }
 
-/// The header holds seconds or a date.
+/// Parses a `Retry-After` value, which is either a number of seconds or a date.
 fn retry_after(value: &str, now: i64) -> Option<Duration> {
     let until_date = || u64::try_from(http_seconds(value)?.saturating_sub(now)).ok();
     Some(Duration::from_secs(value.parse().ok().or_else(until_date)?).min(RETRY_AFTER_MAX))

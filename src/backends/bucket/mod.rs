@@ -1,12 +1,16 @@
-//! What all object stores share. `s3` and `gcs` add only their protocols.
+//! The code that the object store backends share.
+//!
+//! Timeouts, retries, resumed downloads and paged listings work alike for S3 and Google Cloud
+//! Storage. `s3` and `gcs` therefore implement only their wire protocols, as `ObjectStore`, and
+//! this module turns any `ObjectStore` into a `StorageBackend`.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `object_store` | a bucket as a backend; the names of objects |
-//! | `transfer` | reading an object; reading a backup in parts, for an upload |
-//! | `http_client`, `failure` | sending a request; its errors |
-//! | `retry` | repeating a request; noticing an outage |
-//! | `learned` | a service's clock, its wish for a pause, and the conditions that it lacks |
+//! | `object_store` | the trait, its `StorageBackend` implementation, and object keys |
+//! | `transfer` | resumable downloads; reading an upload's source in parts |
+//! | `http_client`, `failure` | sending a request; classifying its errors |
+//! | `retry` | retrying a request; detecting an outage |
+//! | `learned` | a service's clock offset, `Retry-After` and unsupported preconditions |
 
 mod failure;
 mod http_client;

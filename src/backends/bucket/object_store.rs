@@ -1,6 +1,12 @@
-//! Implements a storage backend on the requests that an object store offers.
+//! Implements `StorageBackend` for any object store.
 //!
-//! A *key* is the full name of an object. A *name* is relative to the folder of the backups.
+//! The S3 and GCS clients implement `ObjectStore`, whose methods map closely to requests of their
+//! protocols. The blanket implementation here adds what is common to both: translating names to
+//! keys, paging through listings, retrying reads and deleting in batches.
+//!
+//! A *key* is the full name of an object in the bucket. A *name* is relative to the directory of
+//! the backups. For example, with the configured path `app/db.gz`, the name `db.gz.catalogue.json`
+//! has the key `app/db.gz.catalogue.json`.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -14,7 +20,8 @@ use crate::backends::backend::{
 use crate::backends::{BackendError, BucketLifecycle, CATALOGUE, LOG, ListedFile, optional};
 use crate::fields::{ConfigError, Fields, forbid};
 
-/// Ends a listing that a service never ends. Full pages hold ten million objects.
+/// Bounds a listing in case the service never ends it. This many full pages hold ten million
+/// objects.
 const PAGES_MAX: usize = 10_000;
 
 /// The most keys that S3 lists or removes in one request.
@@ -23,13 +30,14 @@ const KEYS_MAX: usize = 1000;
 /// Size limit for reading a catalogue, enough for 100,000 backups.
 const WHOLE_BYTES_MAX: u64 = 64 << 20;
 
-/// The size that stands for a list or a piece of the log, if a lifecycle rule goes by sizes.
+/// The size assumed for a catalogue or an archive log file when a lifecycle rule filters by size.
 const SMALL_FILE_BYTES: u64 = 1000;
 
-/// The key and the size of one object of each kind. The first is a backup that exists.
+/// Keys and sizes against which lifecycle rules are evaluated: an existing backup, the catalogue
+/// and an archive log file, in this order.
 pub(in crate::backends) type SampleObjects = [(String, u64); 3];
 
-/// The protocol of an object store. `context` begins the messages of its failures.
+/// The protocol of an object store. Each `context` argument is the prefix for error messages.
 pub(in crate::backends) trait ObjectStore:
     Clone + Send + Sync + 'static
 {
@@ -44,7 +52,7 @@ pub(in crate::backends) trait ObjectStore:
 
     fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError>;
 
-    /// Requests an object or its rest, without retries.
+    /// Requests an object, or only its remainder if `rest` is set, without retries.
     fn get_once(
         &self,
         key: &str,
@@ -52,19 +60,21 @@ pub(in crate::backends) trait ObjectStore:
         rest: Option<ResumeRange<'_>>,
     ) -> Result<BucketResponse, BucketError>;
 
-    /// Describes the object in such an answer.
+    /// Extracts the object's metadata from a response of `get_once`.
     fn metadata(answer: &BucketResponse) -> FileMetadata;
 
+    /// Fetches one page of a listing.
     fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError>;
 
-    /// Asks for the rules, without retries.
+    /// Fetches the bucket's lifecycle rules, without retries, and evaluates them for `objects`.
     fn rules(&self, objects: &SampleObjects, context: &str)
     -> Result<BucketLifecycle, BucketError>;
 
     /// Stores a small JSON document.
     fn put_document(&self, key: &str, context: &str, body: &[u8]) -> Result<(), BucketError>;
 
-    /// Uses a conditional write, because the upload completes some time after `from` has ended.
+    /// Uploads an object. It must use a conditional write, because the upload completes some time
+    /// after `from` has reached EOF.
     fn upload(
         &self,
         key: &str,
@@ -72,7 +82,7 @@ pub(in crate::backends) trait ObjectStore:
         from: &mut dyn Read,
     ) -> Result<(), BucketError>;
 
-    /// Removes what interrupted uploads have left.
+    /// Removes the leftovers of interrupted uploads of this key.
     fn abort_uploads(&self, _key: &str) {}
 
     /// Copies an object inside the bucket.
@@ -86,9 +96,10 @@ pub(in crate::backends) trait ObjectStore:
     }
 }
 
+/// Maps file names to object keys, and formats keys for messages.
 #[derive(Clone, Debug)]
 pub(in crate::backends) struct ObjectKeys {
-    /// How messages name the bucket, such as `s3://bucket`.
+    /// The bucket as it appears in messages, such as `s3://bucket`.
     pub(in crate::backends) bucket: String,
     /// The configured key of the backup.
     pub(in crate::backends) path: String,
@@ -102,12 +113,12 @@ impl ObjectKeys {
         }
     }
 
-    /// How messages name an object, such as `s3://bucket/key`.
+    /// The object as it appears in messages, such as `s3://bucket/key`.
     pub(in crate::backends) fn locate(&self, key: &str) -> String {
         format!("{}/{key}", self.bucket)
     }
 
-    /// The key of a name, and the prefix of error messages about it.
+    /// Returns the key for `name`, and the prefix of error messages about `operation` on it.
     fn request(&self, what: &str, name: &str) -> (String, String) {
         (self.key(name), self.context(what, &self.key(name)))
     }
@@ -120,13 +131,13 @@ impl ObjectKeys {
 
 /// One request for a listing.
 pub(in crate::backends) struct ListingQuery<'a> {
-    /// The keys begin with this.
+    /// Only keys with this prefix are listed.
     pub(in crate::backends) start: &'a str,
     /// Keys up to this one are not needed.
     pub(in crate::backends) after: Option<&'a str>,
-    /// `None` asks for a full page.
+    /// The maximum number of keys to return; `None` requests a full page.
     pub(in crate::backends) count: Option<usize>,
-    /// Each page but the first has one.
+    /// The continuation token from the previous page; `None` for the first page.
     pub(in crate::backends) token: Option<&'a str>,
 }
 
@@ -135,7 +146,8 @@ pub(in crate::backends) fn listed_time(text: &str) -> Option<i64> {
     text.parse().ok().map(jiff::Timestamp::as_millisecond)
 }
 
-/// Takes the class of full backups. Each service has its own names, so it judges them.
+/// Takes the setting `storage_class`, which applies to full backups. Each service has its own class
+/// names, so validating the name is left to the service.
 pub(in crate::backends) fn storage_class(sub: &mut Fields) -> Result<Option<String>, ConfigError> {
     let Some(class) = sub.non_empty_text("storage_class")? else { return Ok(None) };
     let is_word = class.bytes().all(|byte| byte.is_ascii_graphic());
@@ -145,9 +157,9 @@ pub(in crate::backends) fn storage_class(sub: &mut Fields) -> Result<Option<Stri
 
 /// One response to a request for a listing.
 pub(in crate::backends) struct ListingPage {
-    /// Their names are keys.
+    /// The `name` of each entry is the object's full key.
     pub(in crate::backends) objects: Vec<ListedFile>,
-    /// The token that asks for the next page.
+    /// The continuation token for the next page; `None` on the last page.
     pub(in crate::backends) next: Option<String>,
 }
 
@@ -185,7 +197,7 @@ impl<S: ObjectStore> StorageBackend for S {
         })?)
     }
 
-    /// A retry begins at the first byte.
+    /// Unlike `get`, this does not resume: a retry starts again at the first byte.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
         let (key, context) = self.keys().request("read", name);
         let kind = if self.http().rereads || self.http().link.has_waiter() {
@@ -227,11 +239,12 @@ impl<S: ObjectStore> StorageBackend for S {
             let page = self.page(&query, &context)?;
             files.extend(page.objects.into_iter().filter_map(|object| {
                 let name = format!("{prefix}{}", object.name.strip_prefix(&start)?);
-                // Some tools store an empty object under the name of a folder.
+                // Some tools store an empty object to represent a directory.
                 let is_file = !object.name.ends_with('/') && !name[prefix.len()..].contains('/');
                 (is_file && *name > *after).then_some(ListedFile { name, ..object })
             }));
-            // A service that does not sort may have the first names on any page.
+            // Stop early only if the listing is sorted. Otherwise any page may hold the first
+            // names.
             if files.len() >= count && files.is_sorted_by(|a, b| a.name <= b.name) {
                 return Ok(Some(files));
             }
@@ -265,7 +278,8 @@ impl<S: ObjectStore> StorageBackend for S {
         Ok(())
     }
 
-    /// Single requests serve where batches are unknown, and tell why a file stays.
+    /// Falls back to one request per file if the batch fails. That works where batches are
+    /// unsupported, and reports why a file cannot be deleted.
     fn remove_all(&self, names: &[String]) -> Result<(), BackendError> {
         for batch in names.chunks(KEYS_MAX) {
             let keys: Vec<_> = batch.iter().map(|name| self.keys().key(name)).collect();

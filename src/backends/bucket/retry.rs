@@ -1,6 +1,12 @@
-//! Repeats a request that has failed, and tells the link's waiter about an outage.
+//! Retries failed requests to an object store, and detects network outages.
 //!
-//! Only a service that has answered before is waited for, so a wrong endpoint fails quickly.
+//! A transient failure is normally retried with backoff, for up to `ATTEMPTS_MAX` attempts. A
+//! caller with a long transfer can register a *waiter* on the `Link`: a callback that receives the
+//! state of the connection and decides whether to keep waiting. The request is then retried for up
+//! to `OUTAGE_MAX`, so that the parts already sent are not lost.
+//!
+//! The client waits only for a service that has responded successfully before, so that a wrong
+//! endpoint fails quickly.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
@@ -11,41 +17,46 @@ use crate::backends::{Link, LinkState};
 use crate::util::stop::Stop;
 use crate::{duration, os};
 
-/// Maximum attempts per request while nobody waits for the link.
+/// Maximum attempts per request if the link has no waiter.
 pub(in crate::backends) const ATTEMPTS_MAX: u32 = 5;
 
-/// The longest wait for one request. After it, a newer backup is worth more than the parts sent.
+/// The longest wait for one request. After this time, starting a newer backup is worth more than
+/// keeping the parts already sent.
 const OUTAGE_MAX: Duration = Duration::from_hours(3);
 
 /// Delay before the first retry. It doubles for each further retry.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// The longest delay between attempts that send much in vain. The link may be metered.
+/// The longest delay between attempts that send at least `LARGE_BYTES` and then fail. It is long
+/// because the link may be metered.
 const COSTLY_PAUSE_MAX: Duration = Duration::from_mins(5);
 
-/// From this size on, a body takes seconds on a slow link.
+/// A body of at least this size takes seconds on a slow link.
 pub(super) const LARGE_BYTES: u64 = 64 << 10;
 
-/// An upload without progress for this long is reported. Buffers hide the progress of less time.
+/// An upload without progress for this long is reported to the waiter. Over shorter periods,
+/// network buffers can hide progress.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// Interval between checks for shutdown.
 pub(super) const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// A request that moves ends by itself on shutdown. One that stands still for this long is cut.
+/// On shutdown, a request that is making progress fails by itself. A request that has been stalled
+/// for this long is aborted.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 const TOO_SHORT: &str = "the connection breaks again and again before a part has arrived. See \
     \"Slow links\" in quorlite help targets";
 
-/// What the requests of one client have achieved.
+/// Tracks the progress of one client's requests.
 #[derive(Default)]
 pub(super) struct RequestProgress {
-    /// Bytes of bodies that were handed to the system.
+    /// The total of body bytes handed to the operating system.
     pub(super) sent: AtomicU64,
+    /// Whether any request has had a successful response.
     pub(super) has_answered: AtomicBool,
-    /// The attempts of the current request that have sent much in vain.
+    /// How many attempts of the current request have sent at least `LARGE_BYTES` and then failed.
     costly: AtomicU32,
 }
 
@@ -95,12 +106,14 @@ impl RequestProgress {
         unreachable!("attempts end with their time")
     }
 
-    /// Whether moving bytes are no longer a sign that the request will arrive.
+    /// Whether so many attempts have failed midway that sending bytes no longer suggests that the
+    /// request will succeed.
     fn is_futile(&self) -> bool {
         self.costly.load(Relaxed) >= ATTEMPTS_MAX
     }
 
-    /// Reports on a request in flight until it ends. Returns whether a shutdown must cut it.
+    /// Reports the progress of a request in flight to the link's waiter, until the request ends.
+    /// Returns `true` if the request has stalled during shutdown and must be aborted.
     pub(super) fn watch(
         &self,
         link: &Link,
@@ -128,12 +141,13 @@ impl RequestProgress {
     }
 }
 
-/// The delay before a retry that follows `earlier` ones.
+/// The delay before the next retry, after `earlier_retries` retries.
 pub(super) fn backoff(earlier: u32) -> Duration {
     os::backoff(PAUSE, PAUSE_MAX, earlier)
 }
 
-/// Sleeps while `waits` says yes, and returns its last answer. Fails early on shutdown.
+/// Sleeps for `time`, or until `keep_waiting` returns `false`, and returns the last result of
+/// `keep_waiting`. Fails early on shutdown.
 pub(super) fn pause(
     time: Duration,
     stop: &Stop,

@@ -1,4 +1,4 @@
-//! A service for tests that gives prepared responses.
+//! A mock object store for tests, which replies with a fixed sequence of HTTP responses.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::os;
 
-/// The metadata of an S3 upload. In a response, this stands for the last one that was sent.
+/// The header that identifies an S3 upload. In a scripted response, the mock completes it with the
+/// value that the client sent last.
 pub(in crate::backends) const TOKEN: &str = "x-amz-meta-quorlite-upload: ";
 
 pub(in crate::backends) struct Script {
@@ -20,7 +21,8 @@ impl Script {
         Self::slow(Duration::ZERO, answers)
     }
 
-    /// Each answer is a status with its headers, and a body. The last one comes after `silence`.
+    /// Each response is a pair: the status with any headers, and the body. The last response is
+    /// delayed by `silence`.
     pub(in crate::backends) fn slow(silence: Duration, answers: &[(&str, &str)]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -58,6 +60,7 @@ impl Script {
         os::lock(&self.heads).clone()
     }
 
+    /// The methods of all requests so far, separated by spaces.
     pub(in crate::backends) fn methods(&self) -> String {
         let heads = self.heads();
         heads.iter().filter_map(|head| head.split(' ').next()).collect::<Vec<_>>().join(" ")

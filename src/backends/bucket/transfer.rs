@@ -1,7 +1,8 @@
-//! Moves the bytes of an object in both directions.
+//! Helpers for streaming objects to and from an object store, shared by the S3 and GCS clients.
 //!
-//! A download resumes after a broken connection. An upload reads its source part by part, so that
-//! it can repeat a part with bounded memory.
+//! A download resumes with a range request after a broken connection. It requests the same version
+//! of the object, so that the bytes of two versions are never mixed. An upload reads its source one
+//! part at a time, so that it can resend a part with bounded memory.
 
 use std::io::{self, Read};
 
@@ -13,8 +14,8 @@ use crate::memory::{self, Reservation};
 /// Maximum number of consecutive resumes without progress.
 const RESUMES_MAX: u32 = 5;
 
-/// The memory that an upload holds at once. Google demands a multiple of 256 KiB and recommends
-/// this size. S3 demands at least 5 MiB.
+/// The number of bytes that an upload buffers. Google requires a multiple of 256 KiB and recommends
+/// this size. S3 requires at least 5 MiB.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
 
 /// The part buffer grows in steps of this size, so that small backups use little memory.
@@ -29,7 +30,7 @@ pub(in crate::backends) struct ResumeRange<'a> {
     pub(in crate::backends) range: &'a str,
 }
 
-/// Requests an object or its rest, with retries.
+/// Requests an object, or its remainder, with retries.
 type GetObject = Box<dyn Fn(Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> + Send>;
 
 /// A resumable reader of an object.
@@ -46,7 +47,8 @@ struct ResumableDownload {
     resumes: u32,
 }
 
-/// Starts a download. `get` retries by itself, and `describe` reads the first response.
+/// Starts a download. `get` must retry by itself, and `describe` extracts the object's metadata
+/// from the first response.
 pub(in crate::backends) fn download(
     context: String,
     describe: fn(&BucketResponse) -> FileMetadata,
@@ -111,7 +113,7 @@ impl Read for ResumableDownload {
                     self.resumes = 0;
                     self.check(&buffer[..count])?;
                     if self.metadata.bytes == Some(self.read) {
-                        // The connection is used again only once its body has reported the end.
+                        // The connection returns to the pool only after its body has reported EOF.
                         io::copy(&mut self.body.by_ref().take(1), &mut io::sink()).ok();
                     }
                     return Ok(count);
@@ -133,7 +135,7 @@ fn begins_at(answer: &BucketResponse) -> Option<u64> {
     range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok()
 }
 
-/// Waits until the memory budget has room for a part of `bytes`.
+/// Waits until `bytes` can be reserved from the memory budget for a part.
 pub(in crate::backends) fn reserve(bytes: u64) -> Result<Option<Reservation>, BucketError> {
     memory::reserve(bytes).map_err(BucketError::local)
 }

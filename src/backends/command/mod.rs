@@ -1,12 +1,18 @@
-//! The type `exec`: an operator's commands, such as `age`, `rclone` or `ssh`.
+//! The backend of type `exec`, which stores backups by running the operator's commands, such as
+//! `age`, `rclone` or `ssh`.
 //!
-//! A file is stored if `command` reads all of its stdin and exits with status 0. `fetch` prints a
-//! file, or nothing if there is none. `remove` removes one. `list` prints the names of all.
+//! Up to four commands are configured. The first three get the file name in the environment
+//! variable `QUORLITE_BACKUP_NAME`.
+//!
+//! * `command` stores a file. It succeeds if it reads all of its stdin and exits with status 0.
+//! * `fetch` prints a file, or nothing if the file does not exist.
+//! * `remove` deletes a file.
+//! * `list` prints the names of all files, one per line.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `program` | starting a command; its errors; the shell for a command that is one string |
-//! | `pipes` | its three streams |
+//! | `program` | starting a command, choosing its shell, and reporting its errors |
+//! | `pipes` | feeding its stdin and reading its stdout, with timeouts |
 
 mod pipes;
 mod program;
@@ -31,13 +37,14 @@ pub(crate) use self::program::CommandError;
 /// The default name of backups.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
 
-/// Appended to the name of backups, these are the subfolders whose files get flat names.
+/// The suffixes that form subdirectories when appended to the name of backups. The commands see the
+/// files in these subdirectories under flat names.
 const SUBFOLDERS: [&str; 2] = [LOG, VERSIONS];
 
 /// Default time that a command may stall. A hung command must not block all later backups.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
 
-/// Ends the output of a `list` that never ends. It is enough for a million long paths.
+/// Bounds the output of a `list` command that never ends. It is enough for a million long paths.
 const LIST_BYTES_MAX: u64 = 256 << 20;
 
 const NO_COMMAND: &str = "command is missing in sub";
@@ -96,27 +103,31 @@ impl CommandBackend {
         })
     }
 
+    /// Makes the backend use the upload rate limit of `link`.
     pub(super) fn over(self, link: Link) -> Self {
         Self { link, ..self }
     }
 
-    /// The command that prints the one backup of a restore without `fetch`.
+    /// In a restore without `fetch`, returns `command`, which then prints the only backup. Returns
+    /// `None` otherwise.
     fn printing(&self) -> Option<&ExternalCommand> {
         let prints_backup =
             matches!(self.purpose, BackendPurpose::Restore(_)) && self.fetch.is_none();
         if prints_backup { self.command.as_ref() } else { None }
     }
 
-    /// Names a file without the archive's folder, so that the commands need not create one.
+    /// The environment variable that passes a file name to a command. Subdirectories are flattened
+    /// (`db.log/1` becomes `db.log.1`), so that the commands need not create any.
     fn variable(&self, name: &str) -> (&'static str, String) {
         let flat = name.strip_prefix(&self.name).map(|rest| rest.replace('/', "."));
         ("QUORLITE_BACKUP_NAME", flat.map_or(name.to_owned(), |rest| self.name.clone() + &rest))
     }
 
-    /// The name of the file in a line of `list`. It undoes [`Self::variable`].
+    /// Converts a line of `list` output to a file name, reversing the flattening of
+    /// `name_variable`.
     fn listed(&self, line: &str) -> Option<String> {
         let last = line.rsplit('/').next().filter(|last| !last.is_empty())?;
-        // The configured name may have folders of its own.
+        // The configured name may itself contain directories.
         let base = self.name.rsplit('/').next()?;
         let Some(rest) = last.strip_prefix(base) else { return Some(last.to_owned()) };
         let nested = SUBFOLDERS.iter().find_map(|folder| {
@@ -154,7 +165,8 @@ impl StorageBackend for CommandBackend {
         self.remove.is_some()
     }
 
-    /// Tells only whether the file is missing, and only with `fetch`. Its size needs a download.
+    /// Detects only whether the file is missing, and only if `fetch` is configured. Finding the
+    /// size would require a download.
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
         if self.fetch.is_some() {
             self.get(name)?;
@@ -222,7 +234,8 @@ impl StorageBackend for CommandBackend {
         store.run_on(&variables, &mut GuardedReader { source, may_replace })
     }
 
-    /// Stores the file once more. Commands that ignore the name would overwrite it while it is
+    /// Fetches the file and stores it again as `kept_as`. Fails if `kept_as` already seems to
+    /// exist, because commands that ignore the name would overwrite the file while it is being
     /// read.
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
         match (&self.command, optional(self.get(kept_as))?) {
@@ -236,8 +249,9 @@ impl StorageBackend for CommandBackend {
         }
     }
 
-    /// A plain `rm` fails for a missing file. The archive looks for the file first. A backup is
-    /// large, so it is looked for only after a failure.
+    /// Removing a missing file must succeed, but a plain `rm` fails for it. For the archive, the
+    /// file's existence is therefore checked first. A backup is expensive to fetch, so it is
+    /// checked only after the command has failed.
     fn remove(&self, name: &str) -> Result<(), BackendError> {
         let Some(remove) = &self.remove else { return Ok(()) };
         let run = || remove.run_on(&[self.variable(name)], &mut io::empty());

@@ -1,11 +1,14 @@
-//! Feeds a command's stdin, or reads its stdout, and kills its process group if it stalls.
+//! Streams data to or from an operator's backup command, and kills the command's process group if
+//! it stalls or the node shuts down.
 //!
-//! A command treats EOF as the end of the backup. Its input must therefore stay open until
-//! everything is sent or the command is dead, even if the node is killed. So a second process, the
-//! guard, also holds the pipe open. The guard is a small shell script that leads the command's
+//! `feed` writes a file to a command's stdin. The command treats EOF as the end of the backup, so
+//! its input must stay open until everything is sent or the command is dead, even if the node is
+//! killed. Otherwise a truncated backup would be stored as complete. A second process, the *guard*,
+//! therefore also holds the pipe open. The guard is a small shell script that leads the command's
 //! process group and kills the group when the node disappears.
 //!
-//! The output counts as complete only if the command exits with status 0.
+//! `start` returns a reader of a command's stdout. The output counts as complete only if the
+//! command exits with status 0.
 
 use std::io::{self, ErrorKind, PipeWriter, Read, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -38,13 +41,13 @@ const GUARD: &str = "{ read -r sent && exec >&- && read -r ended; } || kill -KIL
 /// Bytes read at a time.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// Pieces read ahead.
+/// The number of chunks that are read ahead.
 const PIECES_MAX: usize = 4;
 
 /// Interval between checks for shutdown.
 const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// A running command, in a process group of its own.
+/// A running command whose stdin we write to, in a separate process group with its guard.
 struct InputProcess {
     guard: Child,
     process: Child,
@@ -56,6 +59,7 @@ struct InputProcess {
 /// A watchdog that kills the command on timeout or shutdown. Dropping it stops the watchdog.
 struct Watchdog {
     _running: Sender<()>,
+    /// Set if the watchdog has killed the command.
     ended_for: Arc<Mutex<Option<CommandFailure>>>,
     waits_since: LastProgress,
 }
@@ -190,7 +194,8 @@ impl Watchdog {
         Ok(Self { _running: running, ended_for, waits_since })
     }
 
-    /// Restarts the timeout when waiting for the command; suspends it when waiting for the source.
+    /// Restarts the timeout if `for_command` is true. Otherwise suspends it, because we are waiting
+    /// for the source and the command is not to blame.
     fn waits(&self, for_command: bool) {
         *os::lock(&self.waits_since) = for_command.then(Instant::now);
     }
@@ -213,12 +218,14 @@ pub(super) struct OutputProcess {
     has_ended: bool,
 }
 
-/// A thread reads the pipe, because a process that has left the group may hold it open for ever.
+/// Starts the command and returns a reader of its stdout. A separate thread reads the pipe, because
+/// a process that has left the group may hold the pipe open forever.
 pub(super) fn start(
     program: &ExternalCommand,
     variables: Variables<'_>,
 ) -> io::Result<OutputProcess> {
-    // Reading fails, as under nohup. A command that stores would take EOF for an empty backup.
+    // Stdin is write-only, so that reading it fails, as under nohup. A storing command that is run
+    // here by mistake would otherwise take EOF for an empty backup.
     let no_input = OpenOptions::new().write(true).open("/dev/null")?.into_unwatched()?;
     let (mut child, stderr) = program.spawn(variables, no_input.into(), Stdio::piped(), None)?;
     let stdout = child.stdout.take();
@@ -246,7 +253,7 @@ fn forward_output(mut stdout: ChildStdout, pieces: &Sender<io::Result<Vec<u8>>>)
 }
 
 impl OutputProcess {
-    /// The next piece of output; `None` after the command has exited successfully.
+    /// The next chunk of output; `None` after the command has exited successfully.
     fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let began = Instant::now();
         loop {

@@ -1,7 +1,9 @@
-//! Starts an operator's command, and says why it has failed.
+//! Starts an operator's backup command, and describes its failures, including the end of its
+//! stderr.
 //!
-//! Without `pipefail`, a shell reports only the status of a pipeline's last command, so a backup
-//! truncated earlier in the pipeline would count as good.
+//! A command that is configured as one string runs in a shell, with `pipefail` if any shell here
+//! supports it. Without `pipefail`, a shell reports only the status of a pipeline's last command,
+//! so a backup that was truncated earlier in the pipeline would count as successful.
 
 use std::io::{self, PipeWriter, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -21,7 +23,7 @@ const SHELLS: [&str; 2] = ["sh", "bash"];
 
 const OPTIONS: [&str; 3] = ["-o", "pipefail", "-c"];
 
-/// Length of the tail.
+/// The number of bytes kept from the end of a command's stderr.
 const BYTES_MAX: usize = 500;
 
 /// How long to wait for EOF after the command exits. Its children may keep stderr open.
@@ -34,17 +36,17 @@ pub(super) type Variables<'a> = &'a [(&'a str, String)];
 #[derive(Clone)]
 pub(super) struct ExternalCommand {
     pub(super) words: Vec<String>,
-    /// How long it may make no progress.
+    /// How long the command may run without making progress.
     pub(super) timeout: Duration,
     pub(super) stop: Stop,
 }
 
-/// A failed command. The sentence is worded to follow the program's name.
+/// A failed command. The message is worded to follow the program's name.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}{said}")]
 pub(crate) struct CommandError {
     pub(super) cause: CommandFailure,
-    /// The tail of its stderr.
+    /// The end of the command's stderr, formatted as a suffix of the message; may be empty.
     pub(super) said: String,
 }
 
@@ -73,12 +75,12 @@ impl From<CommandFailure> for CommandError {
 }
 
 impl ExternalCommand {
-    /// Omits the arguments, which may contain secrets.
+    /// The program's name for messages. It omits the arguments, which may contain secrets.
     pub(super) fn name(&self) -> &str {
         &self.words[0]
     }
 
-    /// Starts the command in the process `group`, or in a group of its own.
+    /// Starts the command in the process group `group`, or in a new group if that is `None`.
     pub(super) fn spawn(
         &self,
         variables: Variables<'_>,

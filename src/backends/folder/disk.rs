@@ -1,7 +1,9 @@
-//! The identity of a folder's disk. One path can be another disk on each box, or on each day.
+//! Identifies the disk that holds a backup directory.
 //!
-//! The identity is a random name in a file of the folder. A folder on the file system of the data
-//! gets none by itself, because it may be a mount point without its disk.
+//! The path alone is not enough: the same path can be a different disk on each host, or after the
+//! operator swaps disks. The disk's id is therefore a random name, stored in a file in the
+//! directory. A directory on the same file system as the data directory gets no id automatically,
+//! because it may be a mount point whose disk is not mounted.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -15,13 +17,13 @@ use crate::storage::{copies, durable};
 
 const FILE: &str = ".quorlite-disk";
 
-/// Others may write to the folder, so no more than this is read.
+/// The most bytes read from the id file, because other users may write to the directory.
 const ID_BYTES_MAX: u64 = 64;
 
-/// The nodes that share a disk may run as different users.
+/// The id file is readable by all, because nodes that share a disk may run as different users.
 const MODE: u32 = 0o644;
 
-/// The disk of a folder, as one node sees it.
+/// The disk of a backup directory, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FolderDisk {
     pub(crate) id: Option<String>,
@@ -30,7 +32,7 @@ pub(crate) struct FolderDisk {
 }
 
 impl FolderDisk {
-    /// `None` unless the target is a folder that exists.
+    /// Reads the disk's identity. Returns `None` unless the target is a directory that exists.
     pub(crate) fn of(address: &BackendConfig, data: &Path) -> Option<Self> {
         if address.kind != "file" {
             return None;
@@ -42,11 +44,12 @@ impl FolderDisk {
         Some(Self { id: id.ok().filter(|id| !id.is_empty()), has_data })
     }
 
-    /// Gives the disk of a folder an identity, unless it has one. Backups work without.
+    /// Gives the disk of a directory an id, unless it has one. Failures are ignored, because
+    /// backups work without an id.
     pub(crate) fn name(folder: &Path) {
         let path = folder.join(FILE);
         match fs::symlink_metadata(&path) {
-            // A power cut can leave it empty.
+            // A power cut can leave the file empty.
             Ok(found) if found.len() == 0 => drop(fs::remove_file(&path)),
             Ok(_) => return,
             Err(_) => {}

@@ -1,13 +1,14 @@
-//! The type `file`: a folder on a local or network disk.
+//! The directory backend (type `file`), which stores backups on a local or network disk.
 //!
 //! A backup is written to a temporary file, synced and renamed, so a file with the final name is
-//! always complete. The temporary file is locked, because another cluster may use the same name.
+//! always complete. The temporary file is locked, because another cluster may use the same backup
+//! name and would otherwise delete the file as a leftover.
 //!
 //! `METADATA.json` describes the newest backup in rqlite's format. A reader can protect a backup
 //! from removal with a shared `flock`.
 //!
-//! Other users may write to the folder. Every write therefore creates a new file with an
-//! unguessable name, so that it follows no symlink and no other process has the file open.
+//! Other users may be able to write to the directory. Every write therefore creates a new file with
+//! an unguessable name, so that it follows no symlink and no other process has the file open.
 
 pub(super) mod disk;
 mod mount;
@@ -41,7 +42,7 @@ use crate::util::stop::Stop;
 /// Name prefix of temporary files.
 const UNFINISHED: &str = ".upload-";
 
-/// Name of the file that tests whether the folder is writable.
+/// Name of the file that tests whether the directory is writable.
 const PROBE: &str = "touch";
 
 /// rqlite's name for the file that describes the newest backup.
@@ -50,7 +51,7 @@ pub(crate) const METADATA: &str = "METADATA.json";
 /// Permissions of backups, which are as sensitive as the database.
 const MODE: u32 = 0o600;
 
-/// Permissions of the archive's folder. The log is as sensitive as the database.
+/// Permissions of the archive's directory. The archived log is as sensitive as the database.
 const LOG_FOLDER_MODE: u32 = 0o700;
 
 pub(super) struct FolderBackend {
@@ -61,7 +62,7 @@ pub(super) struct FolderBackend {
     token: String,
     stop: Stop,
     link: Link,
-    /// Only a node that stores backups watches the disk.
+    /// Detects an unmounted disk. It is set only if the backend is opened to store backups.
     disk: Option<Mutex<MountCheck>>,
 }
 
@@ -91,12 +92,14 @@ impl FolderBackend {
         })
     }
 
+    /// Makes the backend use the upload rate limit of `link`.
     pub(super) fn over(self, link: Link) -> Self {
         Self { link, ..self }
     }
 
-    /// Fails if the backup has a journal or WAL, which SQLite would apply to its replacement.
-    /// Another program has the backup open, or was killed while it did.
+    /// Fails if the backup has a journal or WAL, which SQLite would apply to the backup's
+    /// replacement. Such a file means that another program has the backup open, or was killed while
+    /// it had.
     fn check_no_journal(&self, name: &str) -> Result<(), BackendError> {
         for ending in ["-journal", "-wal"] {
             let path = self.path(&format!("{name}{ending}"));
@@ -119,7 +122,7 @@ impl FolderBackend {
         self.folder.join(format!("{UNFINISHED}{}-{name}", self.token))
     }
 
-    /// Removes the abandoned temporary files whose final name matches `is_it`.
+    /// Removes the abandoned temporary files whose final name satisfies `matches_name`.
     fn discard_where(&self, is_it: impl Fn(&str) -> bool) -> Result<(), BackendError> {
         let entries: io::Result<Vec<_>> = fs::read_dir(&self.folder).and_then(Iterator::collect);
         let is_meant = |entry: &&fs::DirEntry| {
@@ -137,7 +140,7 @@ impl FolderBackend {
         Ok(())
     }
 
-    /// Replaces a file atomically, through the temporary file `unfinished`.
+    /// Replaces a file atomically, through the temporary file `temp`.
     fn replace(&self, unfinished: PathBuf, put: PutRequest<'_>) -> Result<(), BackendError> {
         let PutRequest { name, content, source, may_replace } = put;
         let unfinished = TemporaryPath::new(unfinished);
@@ -151,6 +154,7 @@ impl FolderBackend {
         Ok(())
     }
 
+    /// Copies `source` to a new file and syncs it. The file is locked until the result is dropped.
     fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
         // An earlier attempt of this process may have left the file.
         fs::remove_file(path).ok();
@@ -166,9 +170,11 @@ impl FolderBackend {
         Ok(file)
     }
 
-    /// A failure is not fatal: the backup is stored, and only rqlite uses the metadata.
+    /// Writes `METADATA.json`. A failure is only logged, because the backup is stored and only
+    /// rqlite uses this file.
     fn write_metadata(&self, copy: &Copy) {
-        // Nothing is overwritten at an append-only target.
+        // A directory of numbered versions marks an append-only target, where nothing may be
+        // overwritten.
         if self.path(&format!("{}{VERSIONS}", self.name)).is_dir() {
             return;
         }
@@ -189,11 +195,13 @@ impl FolderBackend {
         if let Some(folder) = self.path(put.name).parent().filter(|folder| !folder.exists()) {
             create_log_folder(folder, &self.folder)?;
         }
-        // With this name, the next start removes the file if a crash leaves it.
+        // The temporary name ends with the backup's name, so that `probe` removes the file at the
+        // next start if a crash leaves it behind.
         self.replace(self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
     }
 
-    /// Only a restore follows links, because there the operator has named the file.
+    /// Opens a file for reading. Only a restore follows symlinks, because there the operator has
+    /// specified the file.
     fn open_file(&self, name: &str) -> Result<File, BackendError> {
         let path = self.path(name);
         let is_restore = matches!(self.purpose, BackendPurpose::Restore(_));
@@ -202,14 +210,15 @@ impl FolderBackend {
     }
 
     fn read_error(&self, name: &str, error: &io::Error) -> BackendError {
-        // An archive must not take a disk that is away for the end of the log.
+        // The archive must not mistake an unmounted disk for the end of the log.
         let is_missing = error.kind() == io::ErrorKind::NotFound
             && (self.purpose != BackendPurpose::Archive || self.folder.is_dir());
         let text = self.unreadable(name, error);
         if is_missing { BackendError::Missing(text) } else { BackendError::Temporary(text) }
     }
 
-    /// Lists the regular files of a subfolder, which is empty or ends with a slash.
+    /// Lists the regular files in `subdir` whose names begin with `start`. `subdir` is empty or
+    /// ends with a slash.
     fn files(&self, subfolder: &str, start: &str) -> io::Result<Vec<ListedFile>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(self.path(subfolder))? {
@@ -226,7 +235,7 @@ impl FolderBackend {
                     files.push(ListedFile { name, stored_at, bytes, ..ListedFile::default() });
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                // It is no file, or was removed meanwhile.
+                // The entry is not a regular file, or has just been removed.
                 Ok(_) | Err(_) => {}
             }
         }
@@ -273,7 +282,8 @@ impl StorageBackend for FolderBackend {
         })?;
         let probe = self.unfinished(PROBE);
         let file = self.write(&probe, &mut io::empty())?;
-        // Another node that probes the same folder may have taken it for a leftover.
+        // Another node that probes the same directory may already have removed the file as a
+        // leftover.
         durable::unlink(&probe)?;
         drop(file);
         disk.warn_if_unsafe();
@@ -394,7 +404,7 @@ impl StorageBackend for FolderBackend {
     }
 }
 
-/// Creates a subfolder of the folder of `backups`, unless it exists.
+/// Creates `dir`, a subdirectory of the backup directory `backups`, unless it exists.
 pub(crate) fn create_log_folder(folder: &Path, backups: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder) {
         // Another writer was faster.
@@ -405,7 +415,7 @@ pub(crate) fn create_log_folder(folder: &Path, backups: &Path) -> io::Result<()>
     copies::sync_folder_of(folder)
 }
 
-/// Reads the settings of a folder to store backups in.
+/// Parses the settings `dir` and `name` of a backend that stores backups.
 fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
     let (folder, name) = (sub.required_text("dir")?, sub.required_text("name")?);
     sub.finish()?;
@@ -416,7 +426,7 @@ fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
     Ok((folder.into(), name))
 }
 
-/// Reads the path of a backup to read, which may also be given in one piece.
+/// Parses the path of a backup to read, given either as `dir` and `name` or as `path`.
 pub(super) fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
     let path = match (sub.text("dir")?, sub.text("name")?) {
         (Some(folder), Some(name)) => Path::new(&folder).join(name),
@@ -435,7 +445,8 @@ fn open(path: &Path) -> io::Result<File> {
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
 }
 
-/// Locks a file before its removal, so that no reader starts on it.
+/// Locks a file before its removal, so that no reader can start on it. Returns `None` if the file
+/// does not exist, and fails if another process holds a lock on it.
 fn lock(path: &Path) -> Result<Option<File>, BackendError> {
     let Some(file) = durable::optional(path, open(path))? else { return Ok(None) };
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {

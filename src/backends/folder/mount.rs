@@ -1,7 +1,11 @@
-//! Notices that the disk of a folder is not mounted.
+//! Detects that the disk of a backup directory is not mounted.
 //!
-//! The folder is created only at startup, and not if it used to be on a separate disk. That disk
-//! must be unmounted, and files under the bare mount point would be no real backups.
+//! Backups written under a bare mount point would appear to succeed, but would be on the wrong
+//! disk. The directory backend therefore runs this check at startup and before it writes. The check
+//! uses `/etc/fstab`, and the file system on which earlier runs found the directory.
+//!
+//! A missing directory is created only at startup, and not if it used to be on a separate disk,
+//! because that disk is then presumably unmounted.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -14,14 +18,14 @@ use crate::os;
 use crate::os::fs::{self, DirBuilder};
 use crate::storage::{copies, durable};
 
-/// Permissions of the folder, if the node creates it.
+/// Permissions of the directory, if the node creates it.
 const FOLDER_MODE: u32 = 0o755;
 
 pub(super) struct MountCheck {
     folder: PathBuf,
     /// The data directory. Backups should be on a different disk.
     data: PathBuf,
-    /// Remembers across restarts which file system the folder was on.
+    /// Records across restarts which file system the directory was on.
     facts: TargetFacts,
 }
 
@@ -31,7 +35,7 @@ impl MountCheck {
         Self { folder: folder.to_owned(), data: data.to_owned(), facts }
     }
 
-    /// Creates the folder, unless it exists or its disk is away.
+    /// Creates the directory, unless it exists or its disk is not mounted.
     pub(super) fn create_folder(&self) -> io::Result<()> {
         if !self.folder.exists() && !self.is_unmounted()? && !os::is_unmounted(&self.folder) {
             let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&self.folder);
@@ -42,10 +46,11 @@ impl MountCheck {
         Ok(())
     }
 
-    /// Fails if the folder or its disk is away. Otherwise remembers the disk.
+    /// Fails if the directory is missing or its disk is not mounted. Otherwise records which disk
+    /// the directory is on.
     pub(super) fn check(&mut self) -> Result<(), BackendError> {
         let shown = self.folder.display();
-        // A directory that is in use stays so, whatever is added to fstab later.
+        // A directory that is already in use stays usable, whatever is added to fstab later.
         if !self.folder.exists() || self.facts.get(TargetFact::Mount).is_none() {
             check_mounted(&self.folder)?;
         }
@@ -82,14 +87,14 @@ impl MountCheck {
         }
     }
 
-    /// Whether the folder is on another file system than the data.
+    /// Whether the backup directory is on a different file system from the data directory.
     fn is_on_own_disk(&self) -> io::Result<bool> {
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
         let own = device(&self.folder).map_err(|error| durable::at(&self.folder, &error))?;
         Ok(device(&self.data).is_ok_and(|data| data != own))
     }
 
-    /// Whether the disk that used to hold the folder is not mounted.
+    /// Whether the disk that used to hold the directory is not mounted.
     fn is_unmounted(&self) -> io::Result<bool> {
         let mut there = self.folder.ancestors().filter(|folder| folder.exists());
         let mount = mount_of(there.next().unwrap_or(Path::new("/")))?;
@@ -113,7 +118,7 @@ pub(crate) fn check_mounted(folder: &Path) -> Result<(), BackendError> {
     )))
 }
 
-/// The mount point of the file system that holds this folder.
+/// The mount point of the file system that holds this directory.
 fn mount_of(folder: &Path) -> io::Result<PathBuf> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
     let whole = fs::canonicalize(folder).map_err(|error| durable::at(folder, &error))?;

@@ -1,7 +1,10 @@
-//! Renames a file in a shared folder, unless another cluster has taken the name meanwhile.
+//! A conditional rename for the directory backend. It keeps clusters that share a backup directory
+//! from overwriting each other's files.
 //!
-//! A lock on the folder makes the comparison and the rename one step. On a network disk that lock
-//! may bind only this machine, so a free name is also taken by a rename that cannot replace.
+//! The rename happens only if the destination is still as the caller last saw it: absent, or with
+//! the same modification time. A lock on the directory makes the comparison and the rename atomic.
+//! On a network disk, the lock may affect only this host, so a destination that should be absent is
+//! also protected by a rename that refuses to replace a file.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +18,8 @@ use crate::backends::{BackendError, Seen};
 use crate::os::fs::{self, File};
 use crate::storage::{copies, durable};
 
-/// The wait for the lock is bounded, or anyone who may read the folder could stop all backups.
+/// Bounds the wait for the lock. Otherwise anyone who may read the directory could stop all
+/// backups.
 const LOCK_ATTEMPTS: u32 = 500;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
@@ -28,7 +32,8 @@ pub(super) fn version_of(file: &fs::Metadata) -> String {
     format!("{}.{:09}", file.mtime(), file.mtime_nsec())
 }
 
-/// Renames `from` to `to` if that still holds what was `seen`.
+/// Renames `from` to `to`. Fails with `BackendError::Changed` if `to` is no longer in the state
+/// `seen`.
 pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), BackendError> {
     if *seen == Seen::Unknown {
         return Ok(copies::rename(from, to)?);
@@ -48,7 +53,7 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Bac
     }
 }
 
-/// Locks a folder; `None` if that is not possible.
+/// Locks a directory until the result is dropped; `None` if that is not possible.
 fn lock(folder: &Path) -> Option<File> {
     let file = File::open(folder).ok()?;
     for _ in 0..LOCK_ATTEMPTS {

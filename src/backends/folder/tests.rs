@@ -1,4 +1,4 @@
-//! Tests a folder that readers and other users share.
+//! Tests of the directory backend, including a directory shared with readers and other users.
 
 use rustix::fs::Mode;
 

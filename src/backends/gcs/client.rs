@@ -1,7 +1,9 @@
-//! Sends requests with an access token, and renews the token.
+//! Sends authenticated requests to Google Cloud Storage.
 //!
-//! The key file of a service account signs the request for a token (RFC 7523).
-//! No message quotes the file, because it holds the private key.
+//! Each request carries an OAuth access token. The client obtains the token with a JWT that it
+//! signs with the key of a service account (RFC 7523), caches it, and renews it shortly before it
+//! expires or after a 401 response. No error message quotes the key file, because it holds the
+//! private key.
 
 use std::io;
 use std::path::PathBuf;
@@ -28,7 +30,7 @@ use crate::{os, text};
 /// A token is renewed this long before it expires, so that it outlasts a slow request.
 const RENEW_BEFORE: Duration = Duration::from_secs(600);
 
-/// The status with which an upload asks for more bytes.
+/// The status with which the service asks for more bytes of a resumable upload.
 pub(super) const INCOMPLETE: u16 = 308;
 
 /// The headers of a request with a JSON body.
@@ -42,7 +44,7 @@ const SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_write";
 
 const GRANT: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 
-/// The longest life that Google allows a JWT, and the usual life of a token.
+/// The longest lifetime that Google allows for a JWT, and the usual lifetime of an access token.
 const LIFE_SECONDS: u64 = 3600;
 
 /// A key file has a few kilobytes. The limit keeps a wrong path from filling the memory.
@@ -54,7 +56,7 @@ pub(in crate::backends) struct GcsClient {
     pub(super) settings: GcsSettings,
     pub(super) http: BucketHttpClient,
     token: Arc<Mutex<Option<AccessToken>>>,
-    /// Whether the bucket was looked for, and created if need be.
+    /// Whether `prepare` has already checked for the bucket, and created it if necessary.
     pub(super) is_prepared: Arc<AtomicBool>,
 }
 
@@ -78,12 +80,13 @@ impl GcsClient {
         Ok(Self { settings, http, token: Arc::default(), is_prepared: Arc::default() })
     }
 
+    /// Makes the client use the rate limit and outage handling of `link`.
     pub(in crate::backends) fn over(mut self, link: Link) -> Self {
         self.http.link = link;
         self
     }
 
-    /// Fetches the description of an object.
+    /// Fetches the JSON description of an object.
     pub(super) fn resource(&self, context: &str, key: &str) -> Result<Value, BucketError> {
         self.ask(&BucketRequest::new(context, "GET", &self.settings.object_url(key)))
     }
@@ -100,7 +103,7 @@ impl GcsClient {
     ) -> Result<BucketResponse, BucketError> {
         let _watch = self.http.abort_on_shutdown();
         let mut answer = self.send_with_token(request)?;
-        // A token can end early: it is revoked, or the machine was suspended.
+        // A token can expire early if it is revoked or the machine was suspended.
         if answer.status == 401 {
             *os::lock(&self.token) = None;
             answer = self.send_with_token(request)?;
@@ -120,6 +123,7 @@ impl GcsClient {
         self.http.send(&BucketRequest { headers: &headers, ..*request })
     }
 
+    /// Returns the value of the `Authorization` header, fetching a new token if necessary.
     fn token(&self, context: &str) -> Result<String, BucketError> {
         let mut held = os::lock(&self.token);
         let token = match held.take() {
@@ -129,7 +133,8 @@ impl GcsClient {
         Ok(held.insert(token).header.clone())
     }
 
-    /// Reads the key file each time, so that a new key needs no restart.
+    /// Requests a new access token. The key file is read each time, so that a new key needs no
+    /// restart.
     fn fetch_token(&self, context: &str) -> Result<AccessToken, BucketError> {
         let ours = |why| BucketError::of(context, why);
         let account = ServiceAccount::read(&self.settings.credentials).map_err(ours)?;
@@ -219,7 +224,8 @@ impl ServiceAccount {
         Ok(Self { email, token_uri, project, key_id, key })
     }
 
-    /// The form that asks for a token. `now` is in seconds since 1970.
+    /// Builds the form body of a token request, which holds the signed JWT. `now` is in seconds
+    /// since 1970.
     pub(super) fn form(&self, now: u64) -> Result<String, AccountKeyError> {
         let mut header = json!({"alg": "RS256", "typ": "JWT"});
         if let Some(id) = &self.key_id {

@@ -1,10 +1,11 @@
-//! Classifies the error responses of the storage and of the token service, and adds advice.
+//! Converts the error responses of Google Cloud Storage and of its OAuth token service to
+//! `BucketError`s, with a hint for the operator where the cause is known.
 
 use serde_json::Value;
 
 use crate::backends::bucket::{BucketError, BucketErrorKind, SET_CLOCK, printable};
 
-/// An error response of the storage.
+/// Classifies an error response of the storage API.
 pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> BucketError {
     let (reason, message) = match serde_json::from_str::<Value>(body) {
         Ok(json) => {
@@ -30,7 +31,7 @@ pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> 
         (403, "" | "forbidden" | "insufficientPermissions") => {
             (BucketErrorKind::Denied, Some("check the roles of the service account"))
         }
-        // A missing object has the same status and reason.
+        // Only the message distinguishes a missing bucket from a missing object.
         (404, _) if message.starts_with("The specified bucket does not exist") => {
             (BucketErrorKind::NoBucket, Some("make the bucket first, or correct its name"))
         }
@@ -41,7 +42,9 @@ pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> 
     BucketError::of_service(context, kind, status, &reason, &message).advise(hint)
 }
 
-/// An error response of the token service. It never means that an object is missing or hidden.
+/// Classifies an error response of the token service. The result is never `Missing` or `Denied`,
+/// because it implies nothing about an object. `clock` is a warning about our clock, if the
+/// response's date shows that it is wrong.
 pub(in crate::backends) fn of_token(
     context: &str,
     status: u16,

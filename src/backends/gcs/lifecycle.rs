@@ -1,15 +1,18 @@
-//! Reads what the lifecycle rules in a bucket's description do to the files of a target.
+//! Evaluates the lifecycle rules of a Google Cloud Storage bucket, to find out whether the service
+//! will delete our backups by itself, or keep old versions of them forever.
 
 use serde_json::Value;
 
 use crate::backends::BucketLifecycle;
 use crate::backends::bucket::SampleObjects;
 
-/// A rule with another condition is for old versions, or is not understood.
+/// The conditions that are evaluated. A rule with any other condition either applies to old
+/// versions or is not understood, so it does not count as expiring our files.
 const CONDITIONS: [&str; 5] =
     ["age", "isLive", "matchesPrefix", "matchesSuffix", "matchesStorageClass"];
 
-/// `class` is that of the backups, unless they have the bucket's.
+/// Evaluates the rules in `bucket`, the bucket's JSON description, for `objects`. `class` is the
+/// storage class of the backups, or `None` if they use the bucket's default.
 pub(super) fn effect(
     bucket: &Value,
     objects: &SampleObjects,

@@ -1,16 +1,18 @@
-//! The type `gcs`: a bucket of Google Cloud Storage, through its JSON API.
+//! The backend of type `gcs`, which stores backups in a Google Cloud Storage bucket through the
+//! JSON API.
 //!
-//! The only credential is the key file of a service account. Requests go only to `endpoint` and to
-//! the key's `token_uri`, never to a metadata server.
+//! `GcsClient` implements `bucket::ObjectStore`; retries and other logic shared with S3 are in
+//! `bucket`. The only supported credential is the key of a service account. Requests go only to
+//! `endpoint` and to the key's `token_uri`, never to a metadata server.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration and the URLs |
-//! | `client` | sending a request with a valid token; the key file; getting a token |
+//! | `client` | sending authenticated requests; the key file and access tokens |
 //! | `service` | the operations on objects |
 //! | `upload` | uploading one object |
-//! | `lifecycle` | what the bucket's rules do to our files |
-//! | `failure` | error responses |
+//! | `lifecycle` | how the bucket's lifecycle rules affect our files |
+//! | `failure` | classifying error responses |
 
 mod client;
 pub(super) mod failure;

@@ -1,4 +1,6 @@
-//! The operations on objects, as requests of the JSON API. An object's version is its generation.
+//! Implements `ObjectStore` for Google Cloud Storage, mapping each operation to requests of the
+//! JSON API. An object's generation serves as its version, for conditional writes and resumed
+//! downloads.
 
 use std::io::Read;
 use std::sync::atomic::Ordering;
@@ -41,7 +43,8 @@ impl ObjectStore for GcsClient {
             && let Err(failure) = self.ask(&BucketRequest::new(&context, "GET", &url))
         {
             match (failure.kind, &self.settings.project) {
-                // The roles for objects do not include reading their bucket's metadata.
+                // The IAM roles for objects do not permit reading the bucket's metadata, so this is
+                // no error.
                 (BucketErrorKind::Denied, _) => {}
                 (BucketErrorKind::Missing | BucketErrorKind::NoBucket, Some(project)) => {
                     self.create_bucket(project)?;
@@ -95,8 +98,8 @@ impl ObjectStore for GcsClient {
     }
 
     fn metadata(answer: &BucketResponse) -> FileMetadata {
-        // Google unpacks an object with `Content-Encoding: gzip` on its way. Then ranges are
-        // ignored, and the checksum is that of other bytes.
+        // Google may decompress an object stored with `Content-Encoding: gzip` while serving it. It
+        // then ignores ranges, and the checksum does not match the bytes received.
         let is_packed = |header| answer.header(header) == Some("gzip");
         if is_packed("x-goog-stored-content-encoding") && !is_packed("content-encoding") {
             return FileMetadata { bytes: answer.length(), ..FileMetadata::default() };
@@ -122,7 +125,7 @@ impl ObjectStore for GcsClient {
                 stored_at: it["timeCreated"].as_str().and_then(listed_time),
                 bytes: whole(&it["size"]),
                 checksum: text(&it["crc32c"]),
-                // All of Google's classes can be read at once, including ARCHIVE.
+                // All of Google's classes can be read immediately, including ARCHIVE.
                 may_be_cold: false,
             })
         });

@@ -1,4 +1,5 @@
-//! Parses the configuration: rqlite's fields, plus `ca_cert`. Builds the URLs of the JSON API.
+//! Parses the configuration of a Google Cloud Storage target (rqlite's fields, plus `ca_cert`), and
+//! builds the URLs of the JSON API.
 
 use std::path::PathBuf;
 
@@ -10,13 +11,13 @@ use crate::fields::{ConfigError, Fields, forbid};
 /// The default endpoint.
 const ENDPOINT: &str = "https://storage.googleapis.com";
 
-/// A key is one segment of a URL, so its slashes are encoded too.
+/// The characters to percent-encode. A key is one segment of a URL, so its slashes are encoded too.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The location and credentials of a bucket.
 #[derive(Clone)]
 pub(super) struct GcsSettings {
-    /// Without a final slash.
+    /// The service's base URL, without a trailing slash.
     endpoint: String,
     /// The project in which a missing bucket is created.
     pub(super) project: Option<String>,
@@ -72,12 +73,13 @@ impl GcsSettings {
         format!("{}/o/{}", self.bucket_url(), encode(key))
     }
 
-    /// Asks for few fields, so that a page of long keys fits into a response.
+    /// The URL of one page of a listing. It requests few fields, so that a page of long keys fits
+    /// within the size limit of a response.
     pub(super) fn list_url(&self, query: &ListingQuery<'_>) -> String {
         let fields = encode("items(name,timeCreated,size,crc32c),nextPageToken");
         let (prefix, mut page) = (encode(query.start), String::new());
         page.extend(query.after.map(|key| format!("&startOffset={}", encode(key))));
-        // The listing includes the key of `startOffset`.
+        // Request one more, because the listing includes the key `startOffset` itself.
         page.extend(query.count.map(|count| format!("&maxResults={}", count + 1)));
         page.extend(query.token.map(|token| format!("&pageToken={}", encode(token))));
         format!("{}/o?delimiter=%2F&prefix={prefix}&fields={fields}{page}", self.bucket_url())
@@ -97,7 +99,8 @@ pub(super) fn encode(text: &str) -> PercentEncode<'_> {
     utf8_percent_encode(text, ENCODED)
 }
 
-/// Whether `text` is an HTTP URL without a query. A password in it would show in messages.
+/// Whether `text` is an HTTP or HTTPS URL without a query, a fragment or credentials. A password in
+/// the URL would appear in messages.
 pub(super) fn is_url(text: &str) -> bool {
     crate::outbound::web_url(text).is_some() && !text.contains(['@', '?', '#'])
 }

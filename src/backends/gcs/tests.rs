@@ -1,4 +1,4 @@
-//! Tests listing and appending, which the public interface does not offer.
+//! Tests of GCS listings and append-only writes, which the public interface does not expose.
 
 use serde_json::json;
 
@@ -10,7 +10,8 @@ use crate::backends::{
 use crate::fields::Fields;
 use crate::util::stop::Stop;
 
-/// Runs `work` against these answers, and returns the requests after the one for a token.
+/// Runs `work` against a mock server with these responses. Returns its result and the heads of all
+/// requests after the initial token request.
 fn run<T>(answers: &[(&str, &str)], work: impl FnOnce(GcsClient) -> T) -> (T, Vec<String>) {
     let script = Script::new(&[&[("200 OK", r#"{"access_token": "t"}"#)], answers].concat());
     let key = json!({

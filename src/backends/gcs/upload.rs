@@ -1,7 +1,8 @@
-//! Uploads an object: a small one in one request, a large one as a resumable upload.
+//! Uploads an object to Google Cloud Storage: a small object in one request, a large object as a
+//! resumable upload in chunks.
 //!
-//! The last request carries the CRC32C of all bytes. The object appears only if that matches.
-//! Google drops an unfinished upload after a week, so a crash leaves nothing to remove.
+//! The last request carries the CRC32C of all bytes, and the object appears only if that matches.
+//! Google drops an unfinished upload after a week, so a crash leaves nothing to clean up.
 
 use std::io::Read;
 
@@ -17,13 +18,14 @@ use crate::backends::bucket::{
 use crate::fields::whole;
 use crate::os;
 
-/// The generation of a name that holds no object.
+/// The `ifGenerationMatch` value that requires that no object has the name.
 pub(super) const ABSENT: &str = "0";
 
-/// The metadata that tells the object of one upload from all others.
+/// A metadata field with a random value, by which an upload recognises the object that it created.
 const TOKEN_FIELD: &str = "quorlite-upload";
 
-/// Google keeps an interrupted upload in steps of this size, so a smaller one cannot be resumed.
+/// The largest object that is sent in one request. Google saves an interrupted upload in steps of
+/// this size, so a smaller upload could not be resumed anyway.
 const WHOLE_BYTES_MAX: u64 = 256 << 10;
 
 /// An object to create.
@@ -32,11 +34,11 @@ pub(super) struct GcsUpload<'a> {
     key: &'a str,
     /// Prefix of error messages, such as "cannot store gs://bucket/key".
     context: &'a str,
-    /// The type of its content.
+    /// The object's content type.
     mime: &'a str,
     /// The object's description in the JSON API.
     pub(super) resource: Value,
-    /// The only generation that may be replaced.
+    /// The only generation that may be replaced; `None` makes the write unconditional.
     pub(super) generation: Option<&'a str>,
     /// The length, if known in advance.
     pub(super) bytes: Option<u64>,
@@ -49,15 +51,15 @@ struct UploadChunk {
     start: u64,
     bytes: Vec<u8>,
     is_last: bool,
-    /// Covers the confirmed bytes too.
+    /// The checksum of everything read so far, including the confirmed bytes.
     crc32c: u32,
 }
 
 /// The state of a resumable upload at the service.
 enum ResumableState {
-    /// It has this many bytes.
+    /// The service has stored this many bytes.
     Has(u64),
-    /// It has created this object.
+    /// The service has created the object with this description.
     Done(Value),
 }
 
@@ -76,7 +78,7 @@ impl<'a> GcsUpload<'a> {
     /// Uploads all of `source`.
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<(), BucketError> {
         let Err(failure) = self.send(source) else { return Ok(()) };
-        // An account that may not overwrite can get a 403 for a name that is taken.
+        // An account that may not overwrite objects can get a 403 if the name already exists.
         let may_be_taken =
             failure.kind == BucketErrorKind::Denied && self.generation == Some(ABSENT);
         if failure.kind != BucketErrorKind::Changed && !may_be_taken {
@@ -101,12 +103,14 @@ impl<'a> GcsUpload<'a> {
         let session = self.begin()?;
         let sent = self.send_chunks(&session, chunk, source);
         if sent.is_err() && !self.client.http.stop.is_set() {
-            // Even success has an error status, 499.
+            // Cancel the upload. The result is ignored, because even success has an error
+            // status, 499.
             drop(self.client.send_once(&BucketRequest::new(self.context, "DELETE", &session)));
         }
         sent
     }
 
+    /// Tops up `chunk` from `source`. At EOF, checks the total against the announced length.
     fn refill(&self, chunk: &mut UploadChunk, source: &mut dyn Read) -> Result<(), BucketError> {
         let held = chunk.bytes.len();
         chunk.is_last = chunk.is_last || fill(&mut chunk.bytes, source, PART_BYTES)?;
@@ -138,7 +142,8 @@ impl<'a> GcsUpload<'a> {
         let request = BucketRequest::new(self.context, "POST", &url);
         let request = BucketRequest { headers: JSON, body: body.as_bytes(), ..request };
         let answer = self.client.http.retry(|| self.client.send_once(&request))?;
-        // The query identifies the upload. Data and token go to no host but the endpoint.
+        // Use only the query, which identifies the upload, so that the data and the access token go
+        // to no host but the configured endpoint.
         let location = answer.header("location").and_then(|url| url.split_once('?'));
         let (_, query) = location.ok_or_else(|| self.failure("the answer names no upload"))?;
         Ok(self.client.settings.upload_url(query))
@@ -166,7 +171,8 @@ impl<'a> GcsUpload<'a> {
         }
     }
 
-    /// Sends a chunk until the service takes some of it. So only failures without progress add up.
+    /// Sends a chunk, retrying until the service accepts at least part of it. Only failures without
+    /// progress therefore count towards the retry limit.
     fn advance(&self, session: &str, chunk: &UploadChunk) -> Result<ResumableState, BucketError> {
         let (range, hash) = (chunk.range(), format!("crc32c={}", chunk.checksum()));
         let mut headers = vec![("content-range", range.as_str())];
@@ -174,7 +180,8 @@ impl<'a> GcsUpload<'a> {
         let mut is_retry = false;
         self.client.http.retry(|| {
             if std::mem::replace(&mut is_retry, true) {
-                // With a total, this question could complete the upload without its checksum.
+                // Ask how much has arrived. The query omits the total length, because with it the
+                // query could complete the upload without its checksum.
                 match self.put(session, &[("content-range", "bytes */*")], &[])? {
                     ResumableState::Has(bytes) if bytes == chunk.start => {}
                     progress => return Ok(progress),
@@ -231,7 +238,8 @@ impl<'a> GcsUpload<'a> {
 }
 
 impl UploadChunk {
-    /// Drops what lies before byte `end` of the object; `None` if that is outside the chunk.
+    /// Drops the bytes before offset `end` of the object. Returns `None` if `end` is outside the
+    /// chunk.
     fn confirm(&mut self, end: u64) -> Option<()> {
         let count = usize::try_from(end.checked_sub(self.start)?).ok()?;
         if count > self.bytes.len() {
@@ -250,7 +258,7 @@ impl UploadChunk {
         STANDARD.encode(self.crc32c.to_be_bytes())
     }
 
-    /// The value of the `Content-Range` header. A total tells the service that the object ends.
+    /// The value of the `Content-Range` header. A total length marks the end of the object.
     fn range(&self) -> String {
         let (start, end) = (self.start, self.end());
         if !self.is_last {

@@ -1,11 +1,11 @@
-//! Signs and sends S3 requests.
+//! Signs and sends S3 requests, and classifies the error responses.
 //!
 //! Requests are signed in the query string (AWS signature version 4, "presigned"), which every
 //! compatible service accepts. Bodies are held in memory and have their MD5 in a signed header, so
 //! that the service detects corruption.
 //!
-//! An error names the operation, bucket and key, and quotes the service. It never shows the URL,
-//! which contains the access key ID and a signature.
+//! An error message includes the operation, bucket and key, and quotes the service. It never
+//! includes the URL, which contains the access key ID and a signature.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -31,16 +31,16 @@ use crate::util::stop::Stop;
 /// How long a signature is valid. A request is sent within a minute after it is signed.
 const SIGNATURE_SECONDS: u64 = 900;
 
-/// The code for a conditional write that has met another write.
+/// The error code for a conditional write that has collided with a concurrent write.
 pub(super) const CONFLICT: &str = "ConditionalRequestConflict";
 
-/// A request.
+/// An S3 request before it is signed.
 #[derive(Clone)]
 pub(super) struct S3Request<'a> {
     /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) context: &'a str,
     pub(super) method: Method,
-    /// `None`: the bucket itself.
+    /// The object's key; `None` addresses the bucket itself.
     pub(super) key: Option<&'a str>,
     /// Sorted by name.
     pub(super) query: &'a [(&'a str, &'a str)],
@@ -79,6 +79,7 @@ impl S3Client {
         Ok(Self { http, settings, completing: Arc::default() })
     }
 
+    /// Makes the client use the rate limit and outage handling of `link`.
     pub(in crate::backends) fn over(mut self, link: Link) -> Self {
         self.http.link = link;
         self
@@ -109,12 +110,13 @@ impl S3Client {
         ))
     }
 
-    /// Like [`Self::ask_once`], but retries transient failures.
+    /// Like `request_xml_once`, but retries transient failures.
     pub(super) fn ask(&self, call: &S3Request<'_>) -> Result<XmlElement, BucketError> {
         self.http.retry(|| self.ask_once(call))
     }
 
-    /// Sends a request once and reads its XML. A late error arrives in the body of a 200 response.
+    /// Sends a request once and parses its XML response. An error that occurs after the service has
+    /// sent the status arrives in the body of a 200 response.
     pub(super) fn ask_once(&self, call: &S3Request<'_>) -> Result<XmlElement, BucketError> {
         let answer = self.send_once(call)?;
         let (status, headers) = (answer.status, answer.headers.clone());
@@ -135,7 +137,7 @@ impl S3Client {
     pub(super) fn send_once(&self, call: &S3Request<'_>) -> Result<BucketResponse, BucketError> {
         let digest = STANDARD.encode(Md5::digest(call.body));
         let mut headers = call.headers.to_vec();
-        // A bucket with object lock demands the digest of an empty object too.
+        // A bucket with object lock requires the digest even for an empty object.
         let is_copy = headers.iter().any(|(name, _)| *name == SOURCE_HEADER);
         if !call.body.is_empty() || call.method == Method::Put && !is_copy {
             let at = headers.partition_point(|(name, _)| *name < "content-md5");
@@ -150,7 +152,8 @@ impl S3Client {
         };
         let (began, signed_at) = (Instant::now(), service.now());
         let mut answer = send(signed_at)?;
-        // A wrong time gets the same refusal as missing rights. Only `Date` tells them apart.
+        // A wrong clock causes the same rejection as a missing permission. Only the `Date` header
+        // distinguishes them.
         let expected = signed_at.saturating_add_unsigned(began.elapsed().as_secs());
         if matches!(answer.status, 400 | 401 | 403)
             && service.corrects_time(&answer, expected, &self.settings.keys.bucket)
@@ -191,7 +194,7 @@ impl S3Client {
     }
 }
 
-/// An error response, read from its status, headers and XML body.
+/// Builds the error for a failed response from its status, headers and XML body.
 pub(super) fn of_answer(
     context: &str,
     status: u16,
@@ -210,7 +213,8 @@ pub(super) fn of_answer(
         .advise(hint.as_deref())
 }
 
-/// `AccessDenied` has causes that must not pass for keys which may only write.
+/// Refines the error code. `AccessDenied` can also mean an expired request or an exceeded cap,
+/// which must not be mistaken for write-only credentials.
 fn cause<'c>(code: &'c str, message: &str) -> &'c str {
     let says = |words: &str| code == "AccessDenied" && message.contains(words);
     if ["Request has expired", "not yet valid", "not valid yet"].into_iter().any(says) {
@@ -242,7 +246,8 @@ fn kind(status: u16, code: &str, message: &str) -> BucketErrorKind {
     }
 }
 
-/// Whether a message says that conditions are unsupported. Not every service has a code for that.
+/// Whether a message reports that conditional writes are unsupported. Not every service has an
+/// error code for that.
 fn rejects_conditions(message: &str) -> bool {
     let message = message.to_ascii_lowercase();
     let has_any = |words: [&str; 3]| words.iter().any(|word| message.contains(word));

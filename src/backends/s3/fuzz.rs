@@ -5,6 +5,7 @@ use ureq::http::HeaderMap;
 use super::client::of_answer;
 use super::xml::XmlElement;
 
+/// Parses `data` as an S3 response. The first byte selects the status, and the rest is the body.
 pub(crate) fn answer(data: &[u8]) {
     let Some((status, body)) = data.split_first() else { return };
     let text = String::from_utf8_lossy(body);

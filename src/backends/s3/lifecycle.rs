@@ -1,6 +1,8 @@
-//! Reads what the lifecycle rules of a bucket do to the files of a target.
+//! Evaluates the lifecycle rules of an S3 bucket, to find out whether the service will delete our
+//! backups by itself, or keep old versions of them forever.
 //!
-//! Many keys may not read the rules. The headers of a backup then still tell when it expires.
+//! Many credentials are not permitted to read the rules. In that case, the `x-amz-expiration`
+//! header of an existing backup still shows when it expires.
 
 use rusty_s3::Method;
 
@@ -34,7 +36,7 @@ pub(super) fn read(
     let version = backup.as_ref().and_then(|it| it.header("x-amz-version-id"));
     let mut effect = effect(&rules, objects, client.http.link.service.now());
     effect.keeps_versions &= version.is_some_and(|id| id != "null");
-    // Some services name a version although they keep no old ones.
+    // Some services report a version ID although they keep no old versions.
     if effect.keeps_versions {
         let call = S3Request::new(context, Method::Get, None);
         let state =
@@ -44,7 +46,8 @@ pub(super) fn read(
     Ok(effect)
 }
 
-/// The effect in a bucket with versions. `now` is in seconds since 1970.
+/// Evaluates the rules for `objects`, assuming that the bucket has versioning enabled. `now` is in
+/// seconds since 1970.
 fn effect(rules: &XmlElement, objects: &SampleObjects, now: i64) -> BucketLifecycle {
     let is_ours =
         |rule: &&XmlElement| objects.iter().any(|(key, bytes)| applies(rule, key, *bytes));
@@ -59,7 +62,9 @@ fn effect(rules: &XmlElement, objects: &SampleObjects, now: i64) -> BucketLifecy
     }
 }
 
-/// The older form has the prefix in the rule itself. Our objects have no tags.
+/// Whether a rule applies to an object. The older rule format has the prefix in the rule itself
+/// instead of in a `Filter`. A rule that filters by tag never applies, because our objects have no
+/// tags.
 fn applies(rule: &XmlElement, key: &str, bytes: u64) -> bool {
     let filter = rule.all("Filter").next();
     let levels = [Some(rule), filter, filter.and_then(|it| it.all("And").next())];
@@ -73,7 +78,8 @@ fn applies(rule: &XmlElement, key: &str, bytes: u64) -> bool {
         })
 }
 
-/// The service rounds the time of the expiry up to midnight.
+/// The object's lifetime in whole days, according to its `x-amz-expiration` header. The service
+/// rounds the expiry time up to midnight.
 fn announced_days(object: &BucketResponse) -> Option<u64> {
     let (_, rest) = object.header("x-amz-expiration")?.split_once("expiry-date=\"")?;
     let stored = http_seconds(object.header("last-modified")?)?;

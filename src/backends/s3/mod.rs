@@ -1,16 +1,18 @@
-//! The type `s3`: a bucket of any S3-compatible service.
+//! The backend of type `s3`, which stores backups in a bucket of any S3-compatible service.
 //!
-//! Permission to create objects is enough for backups. Checking uploads, reading the catalogue,
-//! removing backups and aborting stale uploads happen only where the credentials allow it.
+//! `S3Client` implements `bucket::ObjectStore`; retries and other logic shared with Google Cloud
+//! Storage are in `bucket`. Permission to create objects is enough for backups. Checking uploads,
+//! reading the catalogue (the list of backups), removing backups and aborting stale uploads happen
+//! only where the credentials allow it.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `settings` | the configuration; finding keys outside it |
+//! | `settings` | the configuration; finding credentials in the environment |
 //! | `profile` | the region and the endpoint in AWS's variables and configuration file |
 //! | `service` | the operations on objects |
 //! | `upload` | conditional and multipart uploads; copying inside the bucket |
 //! | `client` | signing and sending a request; error responses |
-//! | `lifecycle` | what the bucket's rules do to our files |
+//! | `lifecycle` | how the bucket's lifecycle rules affect our files |
 //! | `xml` | XML parsing |
 
 mod client;

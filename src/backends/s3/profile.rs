@@ -1,10 +1,13 @@
-//! Finds the region and the endpoint of an `s3://` URL in the AWS variables and in `~/.aws/config`.
+//! Finds the region and the endpoint for an `s3://` URL in the AWS environment variables and in
+//! `~/.aws/config`.
 //!
-//! The endpoint has the precedence of AWS's SDKs: `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the
-//! `s3` block of the profile's `services` section, and the profile's own `endpoint_url`.
+//! The endpoint is looked up in the same order as in AWS's SDKs: `AWS_ENDPOINT_URL_S3`,
+//! `AWS_ENDPOINT_URL`, the `s3` block of the profile's `services` section, and the profile's own
+//! `endpoint_url`.
 //!
-//! `ignore_configured_endpoint_urls` turns off only the `services` section. Releases have used the
-//! other three in spite of it, and an existing target must not move to Amazon.
+//! `ignore_configured_endpoint_urls` turns off only the `services` section. Earlier releases used
+//! the other three sources despite that setting, and an upgrade must not redirect an existing
+//! target to Amazon.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,7 +57,9 @@ impl<'e> AwsProfile<'e> {
             .or_else(|| in_section(&self.text, &self.name, key))
     }
 
-    /// Fails if the section is missing or malformed, because a typing error must not send backups to Amazon.
+    /// The S3 endpoint in the profile's `services` section. Fails if the profile refers to a
+    /// section that is missing or malformed, because a typing error must not send backups to
+    /// Amazon.
     fn service_endpoint(&self) -> Result<Option<String>, ConfigError> {
         let is_ignored = (self.variable)("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS")
             .or_else(|| self.setting("ignore_configured_endpoint_urls"))
@@ -90,7 +95,8 @@ fn services_name(line: &str) -> Option<&str> {
     (kind == "services").then(|| name.trim().trim_matches(['"', '\'']))
 }
 
-/// Reads the lines of a `services` section. The settings of a service are indented below its name.
+/// Extracts the `s3` settings from the lines of a `services` section. The settings of a service are
+/// indented below its name.
 fn s3_settings<'t>(lines: impl Iterator<Item = &'t str>) -> Option<BTreeMap<&'t str, &'t str>> {
     let (mut service_indent, mut service) = (usize::MAX, String::new());
     let mut services = BTreeMap::<_, BTreeMap<_, _>>::new();

@@ -1,4 +1,5 @@
-//! The operations on objects, as S3 requests.
+//! Implements `ObjectStore` for S3, mapping each operation to S3 requests. An object's ETag serves
+//! as its version, for conditional writes and resumed downloads.
 
 use std::io::Read;
 
@@ -16,15 +17,16 @@ use crate::backends::bucket::{
 /// rqlite's metadata header for the Raft index of a backup.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
 
-/// Whether objects of this class must be retrieved before they can be read, which takes minutes
-/// to hours. `GLACIER_IR` can be read at once.
+/// Whether objects of this class must be retrieved before they can be read, which takes minutes to
+/// hours. `GLACIER_IR` can be read immediately.
 pub(crate) fn is_cold_class(class: &str) -> bool {
     matches!(class, "GLACIER" | "DEEP_ARCHIVE")
 }
 
 impl S3Client {
-    /// Asks for one byte. The class alone does not tell, because the user may have retrieved the
-    /// object, and other services use Amazon's names for classes that they read at once.
+    /// Tests whether the object is in cold storage by requesting one byte. The class alone is not
+    /// enough, because the user may have retrieved the object, and other services use Amazon's
+    /// names for classes that are immediately readable.
     fn refuses_as_cold(&self, key: &str) -> Result<bool, BucketError> {
         let context = self.keys().context("read", key);
         let call = S3Request::new(&context, Method::Get, Some(key));
@@ -70,9 +72,9 @@ impl ObjectStore for S3Client {
         self.send(&S3Request::new(context, Method::Delete, Some(key)))
     }
 
-    /// In quiet mode, the answer to DeleteObjects names only the keys that stay.
+    /// Uses DeleteObjects in quiet mode, whose response lists only the keys that were not deleted.
     fn delete_batch(&self, keys: &[String]) -> bool {
-        // An XML parser may change white space, and so name another object.
+        // The service's XML parser may normalise white space, and so delete a different object.
         if keys.iter().any(|key| key.contains(char::is_control) || key.trim() != key) {
             return false;
         }
@@ -98,7 +100,8 @@ impl ObjectStore for S3Client {
         self.send_once(&S3Request { headers: &[("if-match", version), ("range", range)], ..call })
     }
 
-    /// Asks for no `encoding-type`, because some services confirm it and then do not encode.
+    /// Does not request an `encoding-type`, because some services confirm it and then do not encode
+    /// the keys.
     fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError> {
         let count = query.count.map(|count| count.to_string());
         let query = [
@@ -163,8 +166,8 @@ impl ObjectStore for S3Client {
             .extend(self.settings.storage_class.as_deref().map(|it| ("x-amz-storage-class", it)));
         (upload.headers, upload.bytes) = (&headers, copy.bytes);
         let bytes = upload.run(from)?;
-        // If the object cannot be inspected, as with create-only keys, trust the successful upload.
-        // The service has verified its checksums.
+        // If the object cannot be inspected, as with create-only credentials, trust the successful
+        // upload, because the service has verified its checksums.
         match upload.is_there(bytes) {
             Ok(true) => Ok(()),
             Ok(false) => Err(BucketError::local(format!(

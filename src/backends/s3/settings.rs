@@ -1,10 +1,12 @@
-//! Parses the S3 configuration: rqlite's fields, plus `ca_cert` for self-hosted services.
+//! Parses the configuration of an S3 target: rqlite's fields, plus `ca_cert` for self-hosted
+//! services.
 //!
-//! Credentials come from the configuration, the environment or a file, in this order. They are
-//! re-read for each request, so keys can be rotated while the node runs.
+//! Credentials come from the configuration, the environment or the AWS credentials file, in this
+//! order. The last two are read again for each request, so that keys can be rotated while the node
+//! runs.
 //!
-//! The bucket goes into the URL's path without `force_path_style` too, if the host is an IP address
-//! or `localhost`, or if the bucket's name is no DNS label.
+//! URLs use path style (the bucket in the path instead of the host name) if `force_path_style` is
+//! set, if the host is an IP address or `localhost`, or if the bucket's name is not a DNS label.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,7 +19,7 @@ use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::text;
 
-/// The percent-encoding of a key, as in a URL path.
+/// The characters to percent-encode in a key that is part of a URL path.
 const PLAIN: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
@@ -82,7 +84,8 @@ pub(crate) fn s3_region_in_environment() -> Option<String> {
     variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
 }
 
-/// The id and the secret of this process's credentials, for a cluster to keep.
+/// Returns this process's access key ID and secret, to be stored in the cluster's settings. Fails
+/// for temporary credentials, because they would expire.
 pub(crate) fn lasting_s3_keys() -> Result<[String; 2], ConfigError> {
     let none = "there are no keys here: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name \
                 a profile of ~/.aws/credentials in AWS_PROFILE";
@@ -143,7 +146,8 @@ impl fmt::Debug for S3Credentials {
     }
 }
 
-/// Reads the standard AWS variables, then the credentials file. The error lists both.
+/// Looks for credentials in the standard AWS variables, then in the credentials file. The error
+/// mentions both sources.
 fn find_credentials(variable: EnvLookup<'_>) -> Result<S3Credentials, BucketError> {
     let set = |name: &str| variable(name).filter(|text| !text.is_empty());
     if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
@@ -170,7 +174,8 @@ fn of_profile(text: &str, profile: &str) -> Option<S3Credentials> {
     Some(S3Credentials { id: id?, secret: secret?, token })
 }
 
-/// The last value of `wanted` in a section of an INI file.
+/// The last value of the setting `wanted` in a section of an INI file; `None` if it is missing or
+/// empty.
 pub(super) fn in_section(text: &str, section: &str, wanted: &str) -> Option<String> {
     let (mut is_inside, mut found) = (false, None);
     for line in text.split(['\n', '\r']).map(str::trim) {

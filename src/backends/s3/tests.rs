@@ -1,4 +1,4 @@
-//! Tests the answers that only some services give, or only seldom.
+//! Tests the S3 client against scripted responses that only some services send, or that are rare.
 
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ use crate::fields::Fields;
 use crate::os;
 use crate::util::stop::Stop;
 
-/// Idle timeout of all requests but those that join or copy.
+/// Idle timeout of all requests except those that complete a multipart upload or copy an object.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
+/// The status with any headers, and the body.
 type Answer<'a> = (&'a str, &'a str);
 
 const DONE: Answer<'_> = ("200 OK", "<Result><ETag>e</ETag></Result>");
@@ -27,7 +28,7 @@ const DENIED: Answer<'_> = ("403 No", "<Error><Code>AccessDenied</Code></Error>"
 const TAKEN: Answer<'_> = ("412 No", "<Error><Code>PreconditionFailed</Code></Error>");
 const CONFLICT: Answer<'_> = ("409 No", "<Error><Code>ConditionalRequestConflict</Code></Error>");
 
-/// Two objects that are as long as the upload.
+/// Responses to HEAD for two different objects that have the same length as the upload.
 const OLD: Answer<'_> = ("200 OK\r\netag: \"old\"\r\nx-amz-meta-note: a", "copy");
 const OTHER: Answer<'_> = ("200 OK\r\netag: \"other\"", "copy");
 
@@ -44,6 +45,7 @@ fn old() -> Seen {
     Seen::Marked("\"old\"".to_owned())
 }
 
+/// The head of a response that describes the object of the client's own upload.
 fn ours() -> String {
     format!("200 OK\r\n{TOKEN}")
 }
@@ -54,11 +56,13 @@ fn put(script: &Script, seen: &Seen) -> Result<(), BucketErrorKind> {
     upload.run(&mut &b"copy"[..]).map(drop).map_err(|failure| failure.kind)
 }
 
-/// Adds the answers that begin a multipart upload.
+/// Prepends the responses that start a multipart upload: a denied listing of unfinished uploads,
+/// then the upload ID.
 fn begun<'a>(rest: &[Answer<'a>]) -> Vec<Answer<'a>> {
     [&[DENIED, BEGUN], rest].concat()
 }
 
+/// Runs a multipart upload without sending parts, so that only its start and completion are tested.
 fn join(script: &Script, seen: &Seen, stop: &Stop) -> Result<(), BucketErrorKind> {
     let client = client(script, stop);
     let upload = S3Upload { seen, ..S3Upload::new(&client, "db", "cannot store") };

@@ -1,15 +1,18 @@
-//! Creates an object with a single PUT or in parts, from a stream or from another object.
+//! Creates an S3 object with a single PUT or a multipart upload, from a stream or by copying
+//! another object.
 //!
 //! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
 //! before the next multipart upload, if the credentials allow it.
 //!
 //! One part at a time is buffered for retries. Services accept 10,000 parts of 5 MiB to 5 GiB, and
-//! some (Cloudflare R2) require all but the last to be equal. They are as small as the length, or the
-//! size of the database, allows. Only if neither is known, they grow after the first 39 GiB.
+//! some (Cloudflare R2) require all but the last to have the same size. Parts are as small as the
+//! upload's length, or else the size of the database, allows. Only if neither is known do the parts
+//! grow, after the first 39 GiB.
 //!
-//! An upload must not replace an object of another writer. Services differ. Ceph and DigitalOcean
-//! Spaces match an ETag only without its quotes. Others refuse conditions, or ignore them when they
-//! join parts. So the client also checks with a HEAD request.
+//! An upload must not replace another writer's object, so it sends `If-Match` or `If-None-Match`.
+//! Support for these varies: Ceph and DigitalOcean Spaces match an ETag only without its quotes,
+//! and other services reject the conditions, or ignore them when completing a multipart upload. The
+//! client therefore also checks the object with a HEAD request.
 
 use std::io::Read;
 use std::time::Instant;
@@ -26,14 +29,15 @@ use crate::backends::bucket::{
 };
 use crate::os;
 
-/// The metadata that tells the object of one upload from all others.
+/// A metadata header with a random value, by which an upload recognises the object that it created.
 const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
 
-/// The smallest part that services accept. A broken connection loses a whole part, so it is used
-/// wherever it suffices. A smaller backup is sent in a single PUT.
+/// The smallest part that services accept. A broken connection loses a whole part, so this size is
+/// used whenever it suffices. A smaller backup is sent in a single PUT.
 const PART_BYTES_MIN: u64 = 5 << 20;
 
-/// The first parts of an upload of unknown length, which must not run out of parts.
+/// The size of the first parts of an upload of unknown length. It is above the minimum, so that the
+/// upload does not run out of parts.
 const STREAM_PART_BYTES: u64 = crate::backends::PART_BYTES;
 
 /// The largest part that services accept.
@@ -53,15 +57,17 @@ const PARTS_A_SIZE: u64 = 500;
 
 pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
 
-/// The most bytes that one request copies. Amazon allows 5 GB, but a request is silent meanwhile.
+/// The most bytes that one request copies. Amazon allows 5 GB, but the connection is silent during
+/// the copy.
 pub(super) const COPY_BYTES_MAX: u64 = 1 << 30;
 
+/// The upload of one object.
 pub(super) struct S3Upload<'a> {
     pub(super) client: &'a S3Client,
     pub(super) key: &'a str,
-    /// Lower case.
+    /// Additional headers for the object, with lower-case names.
     pub(super) headers: &'a [(&'a str, &'a str)],
-    /// The upload fails if the key no longer holds this.
+    /// The state in which the caller last saw the key. The upload fails if that has changed.
     pub(super) seen: &'a Seen,
     /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) context: &'a str,
@@ -110,7 +116,8 @@ impl<'a> S3Upload<'a> {
         Ok(sent)
     }
 
-    /// Makes the object from the parts that `send` stores under an upload's ID. It returns ETags.
+    /// Runs a multipart upload. `send` receives the upload ID, stores the parts and returns their
+    /// ETags.
     pub(super) fn in_parts(
         &self,
         send: impl FnOnce(&str) -> Result<Vec<String>, BucketError>,
@@ -141,8 +148,9 @@ impl<'a> S3Upload<'a> {
         S3Request { query, body, ..S3Request::new(self.context, method, Some(self.key)) }
     }
 
-    /// Once a service has refused a condition, as Backblaze B2 does, a HEAD request takes its
-    /// place. Otherwise each file would be sent twice.
+    /// Stores the object with a single PUT. Once a service has rejected a condition as unsupported,
+    /// as Backblaze B2 does, a HEAD request replaces that condition. Otherwise each file would be
+    /// sent twice.
     fn put_whole(&self, body: &[u8]) -> Result<(), BucketError> {
         let Some((name, _)) = self.condition() else { return self.put(body, None) };
         let lacking = &self.client.http.link.service.lacking_conditions;
@@ -179,6 +187,7 @@ impl<'a> S3Upload<'a> {
         headers
     }
 
+    /// Starts a multipart upload and returns its ID.
     fn begin(&self) -> Result<String, BucketError> {
         let call = self.call(Method::Post, &[("uploads", "")], &[]);
         let answer = self.client.send(&S3Request { headers: &self.headers(None), ..call })?;
@@ -225,17 +234,19 @@ impl<'a> S3Upload<'a> {
             if self.client.http.stop.is_set() {
                 return Err(BucketError { kind: BucketErrorKind::Unknown, ..failure });
             }
-            // An error without a code is a proxy's, so the service may still be working.
+            // An error without a code comes from a proxy, so the service may still be working.
             may_go_on |= failure.is_transient() && failure.code.is_empty();
             // An earlier attempt may have succeeded although its response was lost.
             if (may_go_on || count > 1) && self.object_state() == ObjectState::Ours {
                 return Ok(());
             }
-            // After a conflict these parts can never be joined. The caller must begin anew.
+            // After a conflict, this upload can never be completed. The caller must start a new
+            // one.
             if !failure.is_transient() || failure.code == CONFLICT {
                 return Err(failure);
             }
-            // The look at the object may have waited for the end of a long outage.
+            // Allow at least two attempts, because `object_state` may have spent the whole timeout
+            // waiting for the end of an outage.
             let is_over = if may_go_on {
                 count > 1 && began.elapsed() >= COMPLETE_TIMEOUT
             } else {
@@ -294,7 +305,9 @@ impl<'a> S3Upload<'a> {
         }
     }
 
-    /// Calls `send`, which makes the object appear, with a condition that the service understands.
+    /// Calls `send`, the request that creates the object, with the upload's precondition. If the
+    /// service does not understand the condition, tries again with an unquoted ETag or without a
+    /// condition.
     pub(super) fn commit(
         &self,
         send: impl Fn(Precondition<'_>) -> Result<(), BucketError>,
@@ -302,7 +315,8 @@ impl<'a> S3Upload<'a> {
         let mut condition = self.condition();
         loop {
             let Err(failure) = send(condition) else { return Ok(()) };
-            // Keys that may not overwrite get a 403. `If-Match` gets a 404 if the object is gone.
+            // Credentials that may not overwrite get a 403. `If-Match` gets a 404 if the object is
+            // gone.
             let may_be_taken = matches!(
                 failure.kind,
                 BucketErrorKind::Changed
@@ -319,7 +333,8 @@ impl<'a> S3Upload<'a> {
                 (ObjectState::Other, _) => {
                     return Err(BucketError { kind: BucketErrorKind::Changed, ..failure });
                 }
-                // Only after a HEAD request, because a strict service might ignore a bare ETag.
+                // Drop the quotes only after a HEAD request has shown the object to be unchanged,
+                // because a strict service might ignore an unquoted ETag.
                 (ObjectState::Same, BucketErrorKind::Changed) if value.starts_with('"') => {
                     Some((name, value.trim_matches('"')))
                 }
@@ -330,7 +345,8 @@ impl<'a> S3Upload<'a> {
         }
     }
 
-    /// Fails if the name is known to hold something else than what was seen.
+    /// Fails if the key is known to have changed since the caller saw it. Otherwise returns its
+    /// state.
     fn check_unchanged(&self) -> Result<ObjectState, BucketError> {
         let state = self.condition().map_or(ObjectState::Unknown, |_| self.object_state());
         if state != ObjectState::Other {
@@ -357,7 +373,8 @@ impl<'a> S3Upload<'a> {
 #[error("a backup of more than 5 TiB cannot be one object")]
 pub(super) struct ObjectTooLarge;
 
-/// The most that a database packs to. Deflate spends 9 bits on a byte at worst, and age far less.
+/// An upper bound on the size of a database after compression and encryption. Deflate needs at most
+/// 9 bits per byte, and the age format adds far less.
 fn packed_bytes_max(database_bytes: u64) -> u64 {
     database_bytes.saturating_add(database_bytes / 4).min(OBJECT_BYTES_MAX)
 }
@@ -376,17 +393,19 @@ pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, ObjectT
     }
 }
 
-/// A precondition header.
+/// The name and value of a precondition header; `None` for an unconditional write.
 pub(super) type Precondition<'a> = Option<(&'a str, &'a str)>;
 
-/// What the name of an upload holds now.
+/// What the key of an upload holds now, according to a HEAD request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ObjectState {
     /// The object of this upload. An attempt has succeeded although its response was lost.
     Ours,
-    /// What was seen before the upload.
+    /// The same as before the upload.
     Same,
+    /// Another writer has created, replaced or deleted the object.
     Other,
+    /// The state could not be determined.
     Unknown,
 }
 
@@ -419,7 +438,8 @@ impl S3Client {
                 })
             });
             let tags = tags.collect::<Result<_, _>>()?;
-            // The parts must be of one object, and not every service takes a condition for them.
+            // All parts must come from one version of the source, and not every service supports a
+            // precondition for that.
             if self.head(from)?.header("etag") != original.header("etag") {
                 let text = format!("{context}: another writer has changed it meanwhile");
                 return Err(BucketError::new(BucketErrorKind::Changed, text));
@@ -429,7 +449,7 @@ impl S3Client {
     }
 }
 
-/// The type and metadata of an object. A copy in parts does not inherit them.
+/// The content type and metadata headers of an object, which a multipart copy does not inherit.
 fn notes(object: &BucketResponse) -> Vec<(&str, &str)> {
     let names = object.headers.keys().map(ureq::http::HeaderName::as_str);
     let is_note = |name: &&str| *name == "content-type" || name.starts_with("x-amz-meta-");

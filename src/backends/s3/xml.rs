@@ -66,7 +66,8 @@ impl XmlElement {
         self.exact(name).map(str::trim)
     }
 
-    /// Like [`Self::value`], for a key, which may begin or end with a space.
+    /// Like [`Self::value`], but without trimming. Use it for keys, which may begin or end with a
+    /// space.
     pub(super) fn exact(&self, name: &str) -> Option<&str> {
         let child = self.children.iter().find(|child| child.name == name);
         child.map(|child| child.text.as_str())

@@ -1,4 +1,5 @@
-//! Gives a cluster the settings of a lost one. What it has set itself stays.
+//! Applies the users and settings that a lost cluster stored at a backup target to this cluster.
+//! Values that this cluster has already set take precedence.
 
 use crate::auth::{UserError, Users};
 use crate::node::Handle;
@@ -6,14 +7,15 @@ use crate::restore::StoredSettings;
 use crate::settings::{ClusterState, ClusterValue, Setting};
 
 impl StoredSettings {
-    /// Whether they are from this node's own cluster, also from before a takeover.
+    /// Whether the settings come from this node's own cluster, including under a name that it had
+    /// before a takeover (a manual failover).
     pub(crate) fn are_of(&self, node: &Handle) -> bool {
         self.cluster == node.cluster_name()
             || node.monitor().replaced_timelines().contains(&self.cluster)
     }
 
-    /// Adds the users and the named settings. Returns a line for each, and one for the foreign
-    /// keys, which the caller turns on.
+    /// Adds the users and the named settings to `state`. Returns a report line for each of them,
+    /// and one for foreign key enforcement, which the caller must turn on itself.
     pub(crate) fn add_to(
         &self,
         state: &mut ClusterState,

@@ -1,10 +1,15 @@
-//! Carries the cluster's settings to each encrypted target, and from there into a new cluster.
+//! Stores the cluster's users and settings at each encrypted backup target, and restores them into
+//! a new cluster.
+//!
+//! A backup holds only the database. Users, named settings and targets live in the cluster state (a
+//! replicated map outside the database), and would otherwise be lost with the cluster. They include
+//! secrets, so unencrypted targets do not get them.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `writer` | the thread that keeps the file at a target current |
-//! | `apply` | giving a cluster the settings of a lost one |
-//! | `other_writer` | noticing that the old cluster still uses a target |
+//! | `writer` | the thread that keeps the settings file at a target up to date |
+//! | `apply` | applying the settings of a lost cluster to a new one |
+//! | `other_writer` | detecting that the old cluster still uses a target |
 
 mod apply;
 mod other_writer;

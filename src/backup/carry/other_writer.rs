@@ -1,4 +1,5 @@
-//! Keeps a drill from adding the target of a cluster that still runs.
+//! Prevents a restored cluster, such as one made for a restore drill, from adding a backup target
+//! that the original cluster is still writing to.
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
@@ -7,8 +8,9 @@ use crate::node::Handle;
 use crate::restore::{last_foreign_write, local_time};
 
 impl ClusterTarget {
-    /// Fails if another cluster has written there since this one was made or restored. An idle
-    /// cluster looks like a lost one, so an earlier write gives a warning.
+    /// Fails if another cluster has written to this target since this cluster's database was
+    /// created or restored. For an earlier write it returns only a warning, because an idle cluster
+    /// cannot be distinguished from a lost one.
     pub(crate) fn check_no_other_writer(
         &self,
         node: &Handle,
@@ -28,7 +30,8 @@ impl ClusterTarget {
     }
 }
 
-/// Each load makes a new file. `None` if the file system does not keep the time of its creation.
+/// The creation time of the database file in Unix milliseconds. Every load or restore creates a new
+/// file. Returns `None` if the file system does not record creation times.
 fn database_made_at(node: &Handle) -> Option<i64> {
     let file = statx(CWD, node.readers().path(), AtFlags::empty(), StatxFlags::BTIME).ok()?;
     let is_known = StatxFlags::from_bits_retain(file.stx_mask).contains(StatxFlags::BTIME);

@@ -1,7 +1,9 @@
-//! The `backup-settings` thread of an encrypted target. The `backup` thread may be busy for hours.
+//! The `backup-settings` thread, which stores the cluster's users and settings at an encrypted
+//! backup target so that a restore can bring them back.
 //!
-//! The leader stores the settings after each change, and after each full backup. So a rule that
-//! removes old files never takes them before the newest backup.
+//! It is separate from the `backup` thread because that one may be busy for hours. The leader
+//! writes the settings file after each change, and again after each full backup, so that a rule
+//! which removes old files never removes the settings before the newest backup.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,13 +24,14 @@ use crate::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings
 use crate::settings::{Setting, SettingValues};
 use crate::util::stop::Stop;
 
-/// How often the settings are compared with the stored ones. That takes no request.
+/// How often the settings are compared with those last stored. This needs no request to the target.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
-/// The pause after a failure doubles up to this, because the keys may never allow the file.
+/// The pause after a failure doubles up to this limit, because the credentials may never permit
+/// writing the file.
 const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
 
-/// How long a stop waits for a last change to arrive. It is one small file.
+/// How long a shutdown waits for the last change to be stored. It is only one small file.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -51,17 +54,18 @@ struct SettingsWriter {
     users: Arc<Users>,
     status: TargetStatus,
     store: ArchiveStore,
-    /// Tells whether a folder's disk is mounted.
+    /// Used only to check that the disk of a directory target is mounted.
     disk: Box<dyn StorageBackend>,
     stored: Option<SettingsStamp>,
     checksum: Option<u32>,
-    /// When the archive had its last daily check. That is the time to look for a lost file.
+    /// The time of the archive's last daily check. After each such check, this thread checks that
+    /// the settings file is still there.
     checked_at: Option<i64>,
-    /// The hashed users of the file, with its version.
+    /// The version of the users file, and its users with hashed passwords.
     file_users: Option<(Duration, BTreeMap<String, Value>)>,
 }
 
-/// The file is due when any of this changes.
+/// The settings file is rewritten whenever one of these values changes.
 #[derive(PartialEq, Eq)]
 struct SettingsStamp {
     cluster: String,
@@ -72,7 +76,7 @@ struct SettingsStamp {
 }
 
 impl SettingsThread {
-    /// `None` for a target that carries no settings.
+    /// Starts the thread. Returns `None` for a target that does not store settings.
     pub(in crate::backup) fn start(
         status: &TargetStatus,
         node: &Handle,
@@ -80,7 +84,8 @@ impl SettingsThread {
         probed: Gate,
     ) -> io::Result<Option<Self>> {
         let plan = &status.plan;
-        // A command without an archive may ignore the name, and would overwrite the backup.
+        // A command target without an archive may ignore the file name, and would then overwrite
+        // the backup.
         if plan.keys.recipients.is_none() || plan.address.kind == "exec" && plan.log.is_none() {
             return Ok(None);
         }
@@ -122,7 +127,8 @@ impl Drop for SettingsThread {
 }
 
 impl TargetStatus {
-    /// Waits for the settings while `waits` says yes. Returns why the target lacks them.
+    /// Waits until the settings are stored, for as long as `keep_waiting` returns true. Returns an
+    /// error message if the target does not have them.
     pub(in crate::backup) fn await_settings(&self, waits: &dyn Fn() -> bool) -> Option<String> {
         let (reply, done) = bounded(1);
         self.with(|it| it.request_settings.clone())?.send(reply).ok();
@@ -167,7 +173,7 @@ impl SettingsWriter {
     }
 
     fn store_if_due(&mut self) -> Result<(), SettingsWriteError> {
-        // A backup shows that this cluster may use the target.
+        // Wait for the first backup, which shows that this cluster may use the target.
         let Some(newest) = self.status.newest() else { return Ok(()) };
         let stamp = SettingsStamp {
             cluster: self.node.cluster_name(),
@@ -180,7 +186,7 @@ impl SettingsWriter {
         let is_check_due = std::mem::replace(&mut self.checked_at, checked_at) != checked_at;
         let is_lost = || StoredSettings::checksum(&self.store, &stamp.cluster) != self.checksum;
         if self.stored.as_ref() != Some(&stamp) || is_check_due && is_lost() {
-            // A write that seems to fail may still arrive.
+            // A write that reports an error may still have reached the target.
             self.stored = None;
             let settings = self.collect(&stamp);
             self.disk.check().map_err(ArchiveError::from)?;

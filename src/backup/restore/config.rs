@@ -1,8 +1,8 @@
-//! Parses the `-auto-restore` file: rqlite's format, plus the types `file` and `exec`.
+//! Parses the `-auto-restore` file, which has rqlite's format plus the types `file` and `exec`.
 //!
-//! It may also be the file of `-auto-backup`, or a URL. With a log, these mean the end of the log.
-//!
-//! The file may be a list of targets. A moment in one of them holds for all.
+//! The flag also accepts the `-auto-backup` file, or a URL. If such a target has an archive (the
+//! Raft log stored between backups), the restore goes to the end of that log. The file may list
+//! several targets, and a point in time given for one of them applies to all.
 //!
 //! A command that would store a backup instead of printing one is refused.
 
@@ -21,10 +21,11 @@ use crate::util::stop::Stop;
 /// Default idle timeout of a source.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Words that give away a command that stores: it gets these variables, or saves its input.
+/// Text that identifies a command which stores backups: it uses these variables, or saves its
+/// input.
 const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 
-/// The fields of `-auto-backup` that say only how backups are made.
+/// The fields of `-auto-backup` that only control how backups are made. A restore ignores them.
 const OF_BACKUPS: [&str; 14] = [
     "interval",
     "schedule",
@@ -45,13 +46,14 @@ const OF_BACKUPS: [&str; 14] = [
 /// The restore settings.
 pub(in crate::backup) struct AutoRestoreConfig {
     pub(super) goal: RestoreGoal,
-    /// The timeline, if the user has named one.
+    /// The timeline (one cluster's history at the target), if the user has specified one.
     pub(super) timeline: Option<String>,
-    /// The targets whose users and settings come back too.
+    /// The targets from which users and settings are restored too.
     pub(super) settings_at: Vec<TargetLocation>,
     /// Whether the node starts empty if no backup can be fetched.
     pub(super) continues_on_failure: bool,
-    /// The targets, if all are given as for `-auto-backup` and name neither moment nor timeline.
+    /// The targets, if all are written in the form of `-auto-backup` and specify neither a point in
+    /// time nor a timeline. Otherwise empty.
     pub(super) backup_targets: Vec<TargetLocation>,
 }
 
@@ -59,8 +61,8 @@ pub(in crate::backup) struct AutoRestoreConfig {
 pub(super) enum RestoreGoal {
     /// The newest good backup.
     NewestBackup(Vec<BackupListing>),
-    /// A moment of an archive. A time that seems to be in the future must
-    /// not keep a node with data from starting, so its error waits until the moment is needed.
+    /// A point in time in an archive. A time that appears to be in the future must not keep a node
+    /// with data from starting, so its error is deferred until the time is needed.
     Moment(Vec<TargetLocation>, Result<Moment, TimeError>),
 }
 
@@ -71,7 +73,8 @@ pub(in crate::backup) fn parse(
 ) -> Result<AutoRestoreConfig, ConfigError> {
     let targets = TargetSpec::parse_each(text, lookup, |spec| RestoreTargetConfig::of(spec, stop))?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
-    // In all other cases, the file says what to do about a target that is away.
+    // Wait indefinitely for a single unreachable target. In all other cases, the configuration
+    // specifies what to do instead.
     if let [only] = &targets[..]
         && only.timeout.is_none()
         && !continues_on_failure
@@ -105,7 +108,7 @@ pub(in crate::backup) fn parse(
     Ok(AutoRestoreConfig { goal, timeline, settings_at, continues_on_failure, backup_targets })
 }
 
-/// One object of the file.
+/// One target in the file.
 struct RestoreTargetConfig {
     location: TargetLocation,
     is_of_backups: bool,
@@ -145,7 +148,8 @@ impl RestoreTargetConfig {
             "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
         )?;
         fields.finish()?;
-        // This demands `fetch`, so that the `command` that stores backups is never run.
+        // Opening for this purpose requires `fetch`, so the `command` that stores backups is never
+        // run.
         if moment.is_some() || is_of_backups {
             location.address.open(BackendPurpose::Archive, stop)?;
         }
@@ -161,7 +165,8 @@ impl RestoreTargetConfig {
     }
 }
 
-/// The `command` of a restore file would replace the backup with nothing.
+/// The error for a restore `command` that stores backups, and would overwrite the backup with an
+/// empty file.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "\"command\" in sub stores a backup, so it is not run: it would overwrite the backup. Give sub a \
@@ -170,8 +175,8 @@ impl RestoreTargetConfig {
 pub(crate) struct StoringCommand;
 
 impl Restore {
-    /// Fails if a restore from `file` would run a command that stores. `backup` is the file of
-    /// `-auto-backup`. A node with data restores nothing, so it gets only a warning.
+    /// Fails if a restore from `file` would run a command that stores backups. `backup` is the
+    /// `-auto-backup` file. A node with data restores nothing, so it only logs a warning.
     pub(crate) fn check_command(
         file: &Path,
         backup: Option<&Path>,
@@ -201,7 +206,8 @@ struct ConfiguredCommand {
     has_fetch: bool,
 }
 
-/// Each `command` of a configuration. Errors are left to the parser of that file.
+/// Returns each `command` in a configuration. Errors are left for the parser of that file to
+/// report.
 fn commands_in(file: &Path) -> Vec<ConfiguredCommand> {
     let command = |mut sub: Fields| {
         let words = command::parse("command", sub.take("command")).ok()??;

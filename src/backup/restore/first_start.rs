@@ -1,9 +1,10 @@
-//! Tells the very first start of a node that backs up to the targets that it restores from.
+//! Detects the very first start of a node whose `-auto-restore` and `-auto-backup` refer to the
+//! same targets.
 //!
-//! Such a node starts empty only if each target answers, and shows that it has no backup.
-//!
-//! A missing bucket or folder never counts as empty. Nor does a folder on a disk of `/etc/fstab`
-//! that is not mounted.
+//! At that start there is nothing to restore yet, so the node should start empty. It does so only
+//! if every target responds and shows that it has no backup. A missing bucket or directory never
+//! counts as empty, and neither does a directory on a disk that is listed in `/etc/fstab` but not
+//! mounted.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use crate::restore::TargetLocation;
 use crate::util::stop::Stop;
 use crate::util::target_url::NAME_DEFAULT;
 
-/// A folder that may be on a disk that is away.
+/// The error for a target directory that may be on a disk which is not mounted.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{0} is missing or not mounted, so it is not known whether there are backups. Mount its disk. \
@@ -23,7 +24,8 @@ use crate::util::target_url::NAME_DEFAULT;
 )]
 pub(crate) struct AbsentFolder(String);
 
-/// Whether there are `targets`, all are empty, and the source of `-auto-backup` names them too.
+/// Whether `targets` is not empty, none of them holds a backup, and the `-auto-backup`
+/// configuration at `backup` lists them all.
 pub(super) fn is_first_start(
     targets: &[TargetLocation],
     backup: &Path,
@@ -42,7 +44,7 @@ pub(super) fn is_first_start(
                 verdict = Err(AbsentFolder(folder.display().to_string()));
             }
             _ if is_empty(target, stop) == Ok(true) => {}
-            // The restore reports a target that does not answer.
+            // The restore itself reports a target that does not respond.
             _ => return Ok(false),
         }
     }
@@ -52,7 +54,8 @@ pub(super) fn is_first_start(
 fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> {
     let Ok(backend) = target.address.open(BackendPurpose::Archive, stop) else { return Ok(false) };
     let name = backend.name();
-    // A URL that lacks the name of the backups in its folder must not pass them by.
+    // A URL without a backup name must not overlook backups that are stored under another name in
+    // its directory.
     let is_backup = |file: &str| {
         file.contains(name)
             || name == NAME_DEFAULT && (file.ends_with(CATALOGUE) || file.ends_with(".gz"))

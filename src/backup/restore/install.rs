@@ -1,4 +1,8 @@
-//! The thread that waits until the backup can be loaded, or is not needed.
+//! The `restore` thread, which finishes an `-auto-restore` after the node has started.
+//!
+//! The backup has already been fetched. The thread waits until either this node leads an empty
+//! cluster and can load the backup, or the cluster has data and the backup is not needed. Failed
+//! attempts are retried.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +36,7 @@ pub struct Installing {
 }
 
 impl Installing {
-    /// Stops the thread. Returns why it has stopped the node, if it has.
+    /// Stops the thread. If the thread has shut the node down, returns the reason.
     pub(crate) fn end(mut self) -> Option<String> {
         self.stop.set();
         self.worker.stop()?.unwrap_or_else(|_| Some("its thread panicked".to_owned()))
@@ -56,7 +60,7 @@ enum InstallAttempt {
     Done(Restored),
     /// The attempt failed and will be retried.
     Failed(String),
-    /// The cluster needs the backup, which this node could not make or can never load.
+    /// The cluster needs the backup, but this node could not fetch it or can never load it.
     NoBackup(String),
 }
 
@@ -80,6 +84,7 @@ impl Restore {
     }
 }
 
+/// The body of the thread. Returns the reason if it has asked the node to shut down.
 fn run(
     restore: &Restore,
     node: &Handle,
@@ -95,7 +100,8 @@ fn run(
                 break;
             }
             InstallAttempt::NoBackup(why) => {
-                // Another node may have the backup, and a supervisor may start this one again.
+                // Stop, because another node may have the backup, and a supervisor may restart this
+                // one.
                 log::error!("auto-restore: the cluster has no data, so this node stops");
                 crate::os::ask_to_stop();
                 return Some(why);
@@ -154,7 +160,8 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     match node.restore_from(&mut copy, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => InstallAttempt::Done(outcome),
         Err(LoadError::Propose(error)) => match error {
-            // The current leader takes over. If our entry is applied after all, the data shows it.
+            // Leave it to the current leader. If our entry is applied after all, the next attempt
+            // finds data.
             NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
             Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => {
                 InstallAttempt::NoBackup(why)
@@ -171,7 +178,8 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
 }
 
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
-    // An adopted database may be the only one.
+    // Do not mark a database from `quorlited adopt` as a replaceable backup, because it may be the
+    // only copy.
     if !fs::is_present(&restore.folder.join(ADOPTED)) {
         node.monitor().note_restored();
     }

@@ -1,21 +1,25 @@
 //! Loads a backup as the first database of a new cluster (`-auto-restore`).
 //!
 //! Only a node with an empty data directory begins a restore. It first fetches the backup into the
-//! subfolder `restore`, which exists until the restore is done. After a crash, the node reuses a
-//! complete backup or fetches it again. Meanwhile the node serves nobody and is not ready.
+//! subdirectory `restore`, which exists until the restore is done. After a crash, the node reuses a
+//! complete backup or fetches it again. Until the restore is done, the node serves no clients and
+//! is not ready.
 //!
 //! The first leader loads its backup through a log entry that can replace only an empty database.
 //! The other nodes then see data and discard their backups.
 //!
-//! A node that joins others may replace a lost member, long after the moment in its file has left
-//! the archive. So it starts without that state, and fails only if it leads an empty cluster.
+//! The configuration may specify a point in time (a `Moment`) to rebuild from the archive (the Raft
+//! log stored between backups). A node that joins a cluster may be replacing a lost member, long
+//! after that point has expired from the archive. Such a node starts without the backup, and fails
+//! only if it becomes the leader of an empty cluster.
 //!
-//! `quorlited adopt` puts a backup into the same folder, which is loaded without `-auto-restore`.
+//! `quorlited adopt` puts an existing database into the same directory, from where it is loaded
+//! even without `-auto-restore`.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file; refusing a command that would overwrite the backup |
-//! | `first_start` | whether the targets are known to be empty |
+//! | `first_start` | whether the backup targets are known to be empty |
 //! | `install` | the thread that waits until the backup can be loaded, or is not needed |
 //! | `settings` | the users and settings that an encrypted target holds |
 
@@ -45,51 +49,57 @@ use crate::util::stop::Stop;
 
 pub use install::Installing;
 
-/// The folder that exists while a restore is in progress.
+/// The directory that exists while a restore is in progress.
 const FOLDER: &str = "restore";
 
-/// The name of that folder during its removal.
+/// The name of that directory while it is being removed.
 const DONE: &str = "restore.done";
 
-/// The name of the backup until its origin is stored.
+/// The name of the downloaded backup until the `ORIGIN` file is stored.
 const FETCHED: &str = "fetched";
 
 /// File name of the completely fetched backup.
 const BACKUP_FILE: &str = "copy";
 
-/// A file with the lineage that the backup descends from. It is written before the backup.
+/// A file with the backup's lineage (the record of which states it descends from). It is written
+/// before the backup gets its final name.
 const ORIGIN: &str = "origin";
 
-/// The prefix of the advice for a user who must choose a timeline.
+/// The prefix of the advice for a user who must choose between diverged timelines (histories of the
+/// data).
 const ADVICE: &str = "add to the file of -auto-restore,";
 
-/// How a configuration with a log asks for the newest full backup alone.
+/// Advice on how to restore only the newest full backup from a target that has an archive.
 const WITHOUT_LOG: &str = "a file of -auto-restore that has no \"log\", or log=off in its URL";
 
-/// A file that shows that the backup is adopted. It describes the state of its origin.
+/// A marker file for a database from `quorlited adopt`. It describes the state of the original
+/// database.
 const ADOPTED: &str = "adopted";
 
-/// A folder that shows that the node has started although it could not build the moment.
+/// A marker directory, which shows that the node started although it could not build the requested
+/// state.
 const POSTPONED: &str = "postponed";
 
-/// The folder in which a moment of an archive is built.
+/// The temporary directory in which a state is rebuilt from an archive.
 const SCRATCH: &str = "scratch";
 
-/// Entries that show that a data directory has been used.
+/// Directory entries whose presence shows that a data directory has been used.
 const USED: [&str; 3] = ["identity", "raft", "db"];
 
 /// A restore whose backup is not yet loaded.
 #[derive(Debug)]
 pub struct Restore {
     folder: PathBuf,
-    /// Why there is no backup, if the node has started without one.
+    /// The reason why there is no backup, if the node has started without one.
     failure: Option<String>,
 }
 
 impl Restore {
-    /// Fetches the backup if this data directory needs one. `file` is the configuration. A failure
-    /// leaves no data in the directory. `joins` says whether the node may find a cluster with data.
-    /// `backup` is the configuration of `-auto-backup`.
+    /// Fetches the backup if this data directory needs one, and returns `None` if there is nothing
+    /// to restore. A failure leaves no data in the directory.
+    ///
+    /// `file` and `backup` are the configurations of `-auto-restore` and `-auto-backup`. `joins`
+    /// specifies whether the node may find a cluster that already has data.
     pub(crate) fn begin_as(
         joins: bool,
         file: Option<&Path>,
@@ -138,7 +148,8 @@ impl Restore {
                 stats::add(Stat::AutoRestoresSkipped, 1);
                 return Ok(None);
             }
-            // A node that went on would create the folder, and find it empty at its next start.
+            // If the node continued, it would create the target's directory and find it empty at
+            // its next start.
             Err(absent) if !plan.continues_on_failure && !is_used => return Err(absent.into()),
             Ok(false) | Err(_) => {}
         }
@@ -146,7 +157,8 @@ impl Restore {
         restore.fetch(plan, joins || is_used, stop)
     }
 
-    /// Makes a checked `database` the backup that the next start loads. The caller holds the lock.
+    /// Moves an already checked `database` into place as the backup that the next start loads. The
+    /// caller must hold the lock on the data directory.
     pub(crate) fn adopt(directory: &Path, database: &Path, origin: &str) -> io::Result<()> {
         let folder = directory.join(FOLDER);
         remove(&folder)?;
@@ -157,7 +169,7 @@ impl Restore {
         durable::replace(&folder.join(ADOPTED), origin.as_bytes())
     }
 
-    /// The `origin` of an [adopted](Self::adopt) backup that waits to be loaded.
+    /// The `origin` of an [adopted](Self::adopt) backup that is waiting to be loaded.
     pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
         let path = directory.join(FOLDER).join(ADOPTED);
         durable::optional(&path, fs::read_to_string(&path))
@@ -176,7 +188,7 @@ impl Restore {
         let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let lacks_settings = matches!(fetched, Err(AutoRestoreError::Settings(_)));
         let needs_user = lacks_settings || why.is_some_and(FetchError::needs_user);
-        // Diverged timelines must not keep a member with a new disk from its cluster.
+        // Diverged timelines must not keep a member with a new disk from joining its cluster.
         let is_ambiguous = matches!(why, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
         let may_wait =
             joins && (is_moment && !plan.continues_on_failure || is_ambiguous || lacks_settings);
@@ -248,7 +260,7 @@ impl Restore {
         Ok(durable::remove_folder(&self.folder.join(SCRATCH))?)
     }
 
-    /// Returns the file, and what it descends from.
+    /// Downloads the newest backup, and returns its path and lineage.
     fn fetch_backup(
         &self,
         copies: BackupCandidates,
@@ -260,7 +272,8 @@ impl Restore {
         Ok((staged, ancestry))
     }
 
-    /// Makes a file the backup that is to be loaded.
+    /// Stores the settings and the origin, and then renames `file` to the backup that will be
+    /// loaded.
     fn keep(
         &self,
         file: &Path,
@@ -272,7 +285,7 @@ impl Restore {
         Ok(durable::rename(file, &self.backup_path())?)
     }
 
-    /// What the backup descends from. An adopted one has no known origin.
+    /// The backup's lineage. It is empty for an adopted backup.
     fn origin(&self) -> Lineage {
         Lineage::parse(&fs::read_to_string(self.folder.join(ORIGIN)).unwrap_or_default())
     }
@@ -310,7 +323,8 @@ impl Restore {
     }
 }
 
-/// Ends the restore by removing its folder. Renames it first, since the removal is not atomic.
+/// Ends the restore by removing its directory. The directory is renamed first, because removal is
+/// not atomic.
 fn remove(folder: &Path) -> io::Result<()> {
     let done = folder.with_file_name(DONE);
     durable::remove_folder(&done)?;
@@ -328,7 +342,7 @@ pub(crate) enum AutoRestoreError {
     Time(#[from] TimeError),
     #[error("{}", as_fields(&.0.to_string()))]
     Fetch(#[from] FetchError),
-    /// The configuration names no moment that the user could leave out.
+    /// The configuration implies the end of the log, so the advice cannot be to leave out `at`.
     #[error("{}", as_fields(&.0.to_string().replace("restore --newest-copy", WITHOUT_LOG)))]
     EndOfLog(FetchError),
     #[error(
@@ -345,7 +359,7 @@ pub(crate) enum AutoRestoreError {
 }
 
 impl AutoRestoreError {
-    /// Names the data `directory`, if its disk is the cause.
+    /// Adds the data `directory` to the error if its disk is the cause.
     fn in_folder(self, directory: &Path) -> Self {
         match self {
             Self::Fetch(why) if why.is_local() => {
@@ -367,7 +381,8 @@ impl From<ArchiveError> for AutoRestoreError {
     }
 }
 
-/// Turns advice about the client's options into advice about the configuration.
+/// Rewrites advice about the client's options into advice about the fields of the configuration
+/// file.
 fn as_fields(text: &str) -> String {
     let field = |word: &str| match word.trim_end().strip_prefix("--timeline=") {
         Some(name) => format!("\"timeline\": \"{name}\",{}", &word[word.trim_end().len()..]),

@@ -1,6 +1,8 @@
-//! Brings the settings of an encrypted target along with its backup.
+//! Restores the users and settings stored at an encrypted backup target, as part of
+//! `-auto-restore`.
 //!
-//! They are applied before the load. So no crash leaves the rows without their users.
+//! They are fetched together with the backup, and applied before the backup is loaded, so that a
+//! crash can never leave the data without the users that protect it.
 
 use std::io;
 
@@ -16,28 +18,31 @@ use crate::storage::{copies, durable};
 use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 
-/// The settings that wait to be applied. It is written before the backup.
+/// The file with the settings that are waiting to be applied. It is written before the backup gets
+/// its final name.
 const FILE: &str = "settings";
 
-/// Stands for the client's options in advice.
+/// Placeholder options for the client commands that messages suggest.
 fn source() -> Advice {
     advice!("--from TARGET --identity KEY")
 }
 
 /// Where a restore looks for settings.
 pub(super) struct SettingsSource {
-    /// Empty if the user wants none.
+    /// Empty if the user has turned off the restore of settings.
     pub(super) locations: Vec<TargetLocation>,
-    /// Whether the user has named the timeline.
+    /// Whether the user has specified the timeline (which cluster's history to restore).
     pub(super) is_named: bool,
-    /// What the archive says. It counts if the targets have no settings.
+    /// Whether foreign keys were enforced according to the archived log. Used if the targets hold
+    /// no settings.
     pub(super) had_foreign_keys: bool,
     pub(super) stop: Stop,
 }
 
 impl Restore {
-    /// Fails if there are settings that cannot be read, because the node would serve the rows
-    /// without their logins. A key that may not read them is the owner's choice.
+    /// Fetches the settings. Fails if they exist but cannot be read, because the node would then
+    /// serve the data without authentication. A key that is not allowed to read them is the
+    /// operator's choice, and is only logged.
     pub(super) fn fetch_settings(
         &self,
         from: &SettingsSource,
@@ -72,7 +77,7 @@ impl Restore {
         Ok(())
     }
 
-    /// After an error, the caller tries again.
+    /// Applies the fetched settings to the cluster. After an error, the caller retries.
     pub(super) fn apply_settings(&self, node: &Handle, users: &Users) -> Result<(), ProposeError> {
         let local = |error: io::Error| ProposeError::NotReady(error.to_string());
         let path = self.folder.join(FILE);

@@ -1,4 +1,5 @@
-//! Tells why the server cannot keep backups in a folder, and which commands change that.
+//! Diagnoses why the server cannot store backups in a directory, and suggests commands that fix it.
+//! This is used when a target is added, and for warnings at startup.
 
 use std::path::Path;
 
@@ -42,7 +43,7 @@ pub(in crate::backup) enum FolderAccessError {
     ReadOnly,
 }
 
-/// Checks that the server can write backups of this `name` to `folder`.
+/// Checks that the server can write backups with this `name` to `dir`.
 pub(super) fn check(folder: &Path, name: &str) -> Result<(), FolderAccessError> {
     let real = real_path(folder);
     if let Some(private) = MountTable::read().private_tmp(&real) {
@@ -64,7 +65,8 @@ pub(super) fn check(folder: &Path, name: &str) -> Result<(), FolderAccessError> 
         .map_err(|_| FolderAccessError::Owner(own_folder(&real)))
 }
 
-/// Logs the commands that help if the server may not read the backups at a target.
+/// Logs the commands that fix the problem if the server is not allowed to read the backups at a
+/// target.
 pub(in crate::backup) fn warn_of_other_owner(address: &BackendConfig) {
     if let TargetDestination::Folder { folder, name } = TargetDestination::of(address)
         && let Err(why) = check_readable(&real_path(&folder), &name)
@@ -73,7 +75,8 @@ pub(in crate::backup) fn warn_of_other_owner(address: &BackendConfig) {
     }
 }
 
-/// Backups are private to the user who wrote them, and that user's id differs between machines.
+/// Fails if the existing backups are unreadable. Backups are private to the user who wrote them,
+/// and that user's id differs between machines.
 ///
 /// The advice selects the files by name, because the directory may hold other files too, and
 /// because systemd hides the ids of other users from the service.

@@ -1,10 +1,11 @@
-//! Decides which targets a node runs.
+//! Decides which backup targets a node runs, by combining its `-auto-backup` file with the targets
+//! stored in the cluster state.
 //!
-//! All targets of its file run as they are written. Each target of the cluster is added, unless one
-//! of the file has the same destination. So no two runners share a destination.
+//! All targets of the file run as written. Each target of the cluster is added unless the file has
+//! a target with the same destination, so that no two backup threads share a destination.
 //!
-//! If a target of the file has the label of one of the cluster, that one is shown as
-//! `cluster:LABEL` on this node.
+//! If a target of the file has the same label as a target of the cluster, the cluster's target is
+//! shown as `cluster:LABEL` on this node.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use crate::backup::config::BackupPlan;
 use crate::backup::needs::BackupNeeds;
 
 pub(in crate::backup) struct CombinedTargets {
-    /// Those of the file come first.
+    /// The settings of the targets to run. The file's targets come first.
     pub(in crate::backup) plans: Vec<BackupPlan>,
     /// The cluster's targets among the plans.
     pub(in crate::backup) added: Vec<ClusterTarget>,
@@ -24,7 +25,7 @@ pub(in crate::backup) struct CombinedTargets {
 }
 
 impl CombinedTargets {
-    /// `data` is the data directory, and `room` the memory that all targets may take.
+    /// `capacity` is the memory that all targets together may use.
     pub(in crate::backup) fn new(
         file: &[BackupPlan],
         cluster: &[ClusterTarget],
@@ -35,7 +36,8 @@ impl CombinedTargets {
         let mut all = Self { plans: file.to_vec(), added: Vec::new(), summaries };
         for target in cluster {
             if let Err(why) = all.add(target, data, room) {
-                // The next `backups add` compares its retention with this one.
+                // Keep the retention in the summary, because the next `backups add` compares with
+                // it.
                 let known = target.plan(data).map(|it| TargetSummary::of(&it)).unwrap_or_default();
                 all.summaries.push(TargetSummary {
                     keep_ms: known.keep_ms,

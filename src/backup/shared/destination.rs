@@ -1,4 +1,6 @@
-//! Tells whether two configurations name the same place, however they spell it.
+//! Normalises the destination of a backup target, so that two configurations can be compared
+//! however they spell it. The result contains no secrets, so it also serves to describe and
+//! identify a target.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +11,10 @@ use crate::backends::BackendConfig;
 use crate::os::{MountTable, fs};
 use crate::util::{hex, target_url};
 
-/// Enough to tell a cluster's few targets apart.
+/// Enough to distinguish the few targets of a cluster.
 const HASH_BYTES: usize = 8;
 
-/// The hosts that a bucket without `endpoint` has too.
+/// Endpoints in these domains are equivalent to a bucket without `endpoint`.
 const DEFAULT_DOMAINS: [&str; 2] = [".amazonaws.com", ".googleapis.com"];
 
 #[derive(Debug, PartialEq, Eq)]
@@ -47,8 +49,8 @@ impl TargetDestination {
         Self::Bucket { host: host_of(&text("endpoint").to_ascii_lowercase()).to_owned(), url }
     }
 
-    /// Follows the symbolic links of this host. The start calls this, so it does not look inside a
-    /// network share or an automount point that lacks its disk.
+    /// Returns the destination with this host's symbolic links resolved. This is called at startup,
+    /// so it does not descend into a network share, or an automount point whose disk is missing.
     pub(in crate::backup) fn on_this_box(address: &BackendConfig) -> Self {
         match Self::of(address) {
             Self::Folder { folder, name } => {
@@ -59,7 +61,7 @@ impl TargetDestination {
         }
     }
 
-    /// As `/status` names it.
+    /// The description that `/status` shows.
     pub(in crate::backup) fn describe(&self) -> String {
         match self {
             Self::Folder { folder, name } => format!("dir:{}, file:{name}", folder.display()),
@@ -69,14 +71,15 @@ impl TargetDestination {
         }
     }
 
-    /// Equal on all nodes that have this destination.
+    /// An id that is equal on all nodes that have this destination.
     pub(in crate::backup) fn id(&self) -> String {
         let host = if let Self::Bucket { host, .. } = self { host.as_str() } else { "" };
         short_hash(&json!([self.describe(), host]).to_string())
     }
 }
 
-/// The URL with which a client can read a target. It holds no secret, so a command has none.
+/// The URL with which a client can read a target. It must contain no secrets, so a command target
+/// has no URL.
 pub(super) fn reader_url(address: &BackendConfig) -> Option<String> {
     let whole = match TargetDestination::of(address) {
         TargetDestination::Folder { folder, name } => {
@@ -89,7 +92,7 @@ pub(super) fn reader_url(address: &BackendConfig) -> Option<String> {
     target_url::of_place(folder, name, |field| match address.sub.peek(field) {
         Some(Value::String(text)) => Some(text).filter(|text| !text.is_empty()),
         Some(other) => Some(other.to_string()),
-        // A URL has another default than a file.
+        // The default of `force_path_style` differs between a URL and a file.
         None => (field == "force_path_style" && address.kind == "s3").then(|| "false".to_owned()),
     })
 }
@@ -105,11 +108,11 @@ pub(super) fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..HASH_BYTES])
 }
 
-/// Resolves the part of a path that exists.
+/// Resolves symbolic links in the part of a path that exists.
 pub(in crate::backup) fn real_path(path: &Path) -> PathBuf {
     let resolve =
         |start: &Path| Some(fs::canonicalize(start).ok()?.join(path.strip_prefix(start).ok()?));
     let real = path.ancestors().find_map(resolve);
-    // If all of it exists, the join has added a slash.
+    // If the whole path exists, the join has added a trailing slash, which this removes.
     real.as_deref().unwrap_or(path).components().collect()
 }

@@ -1,10 +1,12 @@
-//! Makes targets for the cluster from a file or a URL, on the machine that has its keys.
+//! Converts an `-auto-backup` file or URL into targets that can be stored in the cluster state, for
+//! example for `quorlite backups add`.
 //!
-//! The servers expand no `$NAME`, and read no file that such a target names.
+//! The servers expand no `$NAME` in such a target, and read no file that it refers to. The
+//! conversion therefore runs on the machine that has the credentials, and inlines them:
 //!
 //! | in the file | in a target of the cluster |
 //! |---|---|
-//! | the type `exec` | refused: it needs `-auto-backup` on each box |
+//! | the type `exec` | refused: it needs `-auto-backup` on each host |
 //! | S3 without its two keys | refused, unless it is a URL |
 //! | S3 without `region` | the client's `AWS_REGION`, or `us-east-1` |
 //! | `credentials_path` | the key itself, as `credentials` |
@@ -23,21 +25,22 @@ use crate::fields::{ConfigError, expand};
 use crate::util::target_url::{is_url, url_in};
 use crate::{text, tls};
 
-/// A key or a few certificates. Eight targets must leave most of the cluster state to others.
+/// The size limit of an inlined file, enough for a key or a few certificates. Eight targets must
+/// leave most of the cluster state's capacity free.
 const NAMED_FILE_BYTES_MAX: usize = 16 << 10;
 
 const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A box proves the \
     archive and shows its past only if its own file of -auto-backup names that key";
 
-/// The targets of a file, with this machine's variables and files in place of their names.
+/// The targets of a file, with this machine's variables and files inlined.
 #[derive(Default)]
 pub(crate) struct FileTargets {
     /// All targets as they are written.
     pub(crate) specs: Vec<TargetSpec>,
     pub(crate) shared: Vec<ClusterTarget>,
-    /// A sentence for each target that cannot be the cluster's.
+    /// A message for each target that cannot be stored in the cluster.
     pub(crate) unshared: Vec<String>,
-    /// A sentence for each setting that a shared target lacks.
+    /// A message for each setting that was left out of a shared target.
     pub(crate) notices: Vec<String>,
 }
 
@@ -50,7 +53,8 @@ impl FileTargets {
             if is_url(text) {
                 return Ok((given.clone(), given));
             }
-            // A target that this changes names a variable that only the service may have.
+            // Parse again with every variable set. A target that changes refers to a variable that
+            // is unset here, and that perhaps only the service has.
             let all_set = |name: &str| {
                 let is_variable = name.len() > 1 && !name.contains(char::is_lowercase);
                 lookup(name).or_else(|| is_variable.then(|| "0".to_owned()))
@@ -85,12 +89,12 @@ impl FileTargets {
 }
 
 impl ClusterTarget {
-    /// The target of a URL, without any keys.
+    /// Parses a URL into a target, without adding credentials.
     pub(crate) fn of_url(url: &str) -> Result<Self, ConfigError> {
         source::parse(url, &|name| std::env::var(name).ok()).map(Self::from)
     }
 
-    /// A URL names no keys, so it gets those of this machine.
+    /// Adds this machine's S3 credentials, because a URL contains none.
     fn add_keys(&mut self) -> Result<(), TargetError> {
         if self.0["type"] == "s3" {
             let [id, secret] = lasting_s3_keys()?;
@@ -100,7 +104,8 @@ impl ClusterTarget {
         Ok(())
     }
 
-    /// Returns whether it has named a secret key.
+    /// Removes `identity_file` (the secret key) and `prove`, which needs it. Returns whether the
+    /// target had a secret key.
     fn drop_identity(&mut self) -> bool {
         let had_it = take(self.0.get_mut("encrypt"), "identity_file").is_some();
         if had_it {
@@ -109,7 +114,7 @@ impl ClusterTarget {
         had_it
     }
 
-    /// Replaces the names of files with their contents.
+    /// Replaces file paths with the contents of the files.
     fn resolve(&mut self) -> Result<(), TargetError> {
         if self.lacks_region()
             && let Some(region) = s3_region_in_environment()

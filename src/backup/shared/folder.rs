@@ -1,4 +1,8 @@
-//! Keeps a folder target of the cluster away from the other files of a box.
+//! Keeps a directory target that was added through the API from touching a host's other files.
+//!
+//! Such a target must not give an API user control over a host. Its path must be absolute and
+//! outside the data directory, its backups must be named like backups, and they never replace an
+//! unknown file.
 
 use std::path::{Component, Path};
 
@@ -14,11 +18,12 @@ use crate::restore::catalogue::Catalogue;
 use crate::restore::label;
 use crate::util::streams;
 
-/// Whoever writes to the database chooses bytes of its backup. Under another name, such as
-/// `.profile`, a program of the box could take them for commands.
+/// The permitted file name extensions. Anyone who writes to the database controls some bytes of its
+/// backup. Under another name, such as `.profile`, a program on the host could execute them as
+/// commands.
 const ENDINGS: [&str; 8] = ["db", "sqlite", "sqlite3", "bak", "gz", "zst", "zstd", "age"];
 
-/// Our own `METADATA.json` has a path and two numbers.
+/// Enough for our own `METADATA.json`, which holds a path and two numbers.
 const METADATA_BYTES_MAX: u64 = 8 << 10;
 
 pub(super) fn check_names(destination: &TargetDestination) -> Result<(), TargetError> {
@@ -38,13 +43,14 @@ pub(super) fn check_outside(address: &BackendConfig, data: &Path) -> Result<(), 
     check_not_below(&folder, data)
 }
 
-/// The links in `folder` must be resolved.
+/// Fails if `dir` is inside the data directory. The caller must have resolved its symbolic links.
 pub(super) fn check_not_below(folder: &Path, data: &Path) -> Result<(), ConfigError> {
     let rule = "dir in sub lies in the data directory: choose a folder outside it";
     forbid(folder.starts_with(real_path(data)), rule)
 }
 
-/// Fails if a backup to a cluster's folder would replace or rename a file that is no backup.
+/// Fails if a backup to a directory target of the cluster would replace or rename a file that is
+/// not a backup.
 pub(in crate::backup) fn check_no_foreign_file(
     plan: &BackupPlan,
     target: &BackupTarget,
@@ -64,7 +70,7 @@ pub(in crate::backup) fn check_no_foreign_file(
         let text = streams::start(file, METADATA_BYTES_MAX)?;
         let found: Value = serde_json::from_slice(&text).unwrap_or_default();
         let is_ours = found["id"].is_string() && found["timestamp"].is_number();
-        // A power cut can leave ours empty, or full of zeros.
+        // A power cut can leave our own file empty, or full of zeros.
         if !is_ours && text.iter().any(|byte| *byte != 0) {
             return foreign(METADATA);
         }

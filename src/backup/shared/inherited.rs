@@ -1,4 +1,9 @@
-//! The cluster's targets that follow the file of the box of `init`. No I/O.
+//! Tracks which of the cluster's backup targets mirror the `-auto-backup` file of the founding host
+//! (the one where `init` ran).
+//!
+//! Such a target is stored in the cluster state (the replicated map of users, targets and
+//! settings), and changes when that file changes. Once a user adds or removes it with a command,
+//! the file no longer affects it. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +15,13 @@ use crate::settings::{ClusterState, Record};
 
 const RECORD_NAME: &str = "targets";
 
-/// It holds ids of destinations, and leaves the state with the last target that follows.
+/// A record in the cluster state with ids of destinations. It is removed together with the last
+/// target that mirrors the file.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct InheritedTargets {
+    /// The targets that mirror the file.
     following: BTreeSet<String>,
-    /// A command has added or removed these, and the file must not undo that.
+    /// The targets that a command has added or removed. The file must not undo that.
     commanded: BTreeSet<String>,
 }
 
@@ -35,7 +42,8 @@ impl InheritedTargets {
         self.following.contains(&target.id())
     }
 
-    /// Replaces them by those of the `file`. One that the cluster refuses stays the box's own.
+    /// Replaces the mirrored targets with those of the `file`. A target that the cluster refuses
+    /// remains local to the host.
     pub(crate) fn replace(mut self, file: &[ClusterTarget], state: &mut ClusterState) {
         let mut new = file.to_vec();
         new.retain(|it| !self.commanded.contains(&it.id()));
@@ -54,7 +62,8 @@ impl InheritedTargets {
             }
         }
         self.following.clear();
-        // A free number must not be one that a later target has as its label.
+        // Add labelled targets first, so that an automatic number cannot take a later target's
+        // label.
         let (unlabelled, labelled): (Vec<_>, _) = new.iter().partition(|it| it.label().is_empty());
         for target in labelled.into_iter().chain(unlabelled) {
             if target.add_to(state).is_ok() {
@@ -64,7 +73,8 @@ impl InheritedTargets {
         self.store(state);
     }
 
-    /// From now on, only commands change the cluster's target at this destination.
+    /// Detaches this destination from the file, so that only commands change its target from now
+    /// on.
     pub(super) fn release(target: &ClusterTarget, state: &mut ClusterState) {
         let mut all = Self::of(state);
         all.following.remove(&target.id());

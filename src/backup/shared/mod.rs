@@ -1,19 +1,22 @@
-//! The targets that the cluster keeps in its state, so that every leader has them.
+//! Backup targets that are stored in the cluster state (the replicated map of users, targets and
+//! settings), so that every leader has them.
 //!
-//! They arrive through the API, which must give no power over a box. So such a target names no
-//! command, no variable and no file to read, and brings its own credentials.
+//! These *cluster targets* are added through the API, which must not give its users control over a
+//! host. Such a target therefore cannot refer to a command, an environment variable or a file to
+//! read, and must include its own credentials. A node runs them in addition to the targets of its
+//! own `-auto-backup` file.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `record` | a target of the cluster, its rules, and adding it to the state |
-//! | `file` | making such targets from a file of `-auto-backup` |
-//! | `inherited` | those that follow the file of the box of `init` |
-//! | `destination` | when two targets are at the same place |
-//! | `folder` | keeping a folder target away from the box's other files |
+//! | `record` | a cluster target, its rules, and adding it to the cluster state |
+//! | `file` | creating cluster targets from an `-auto-backup` file |
+//! | `inherited` | the cluster targets that mirror the file of the host where `init` ran |
+//! | `destination` | whether two targets have the same destination |
+//! | `directory` | keeping a directory target away from the host's other files |
 //! | `combination` | the targets that a node runs: those of its file and those of the cluster |
-//! | `summary` | describing them without secrets, and comparing two nodes |
-//! | `trial` | trying a target before it is added |
-//! | `access` | why the server may not write to a folder, and the remedy |
+//! | `summary` | describing targets without secrets, and comparing two nodes |
+//! | `trial` | testing a target before it is added |
+//! | `access` | why the server cannot write to a directory, and how to fix that |
 
 pub(super) mod access;
 pub(super) mod combination;

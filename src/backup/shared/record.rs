@@ -1,4 +1,10 @@
-//! A target of the cluster: its rules, and how it enters and leaves the cluster state.
+//! A backup target stored in the cluster state (the replicated map of users, targets and settings):
+//! its validation, and how it is added and removed.
+//!
+//! Such a target arrives through the API and runs on whichever node leads.
+//! `ClusterTarget::check_rules` therefore rejects anything that would let its sender run commands,
+//! read files or use credentials on a host. Targets are stored by label, and no two have the same
+//! destination.
 
 use std::path::Path;
 
@@ -19,11 +25,11 @@ use crate::restore::TARGETS_MAX;
 use crate::settings::{ClusterState, Record};
 use crate::tls;
 
-/// Stands before the label of a cluster's target on a box whose file uses that label too.
+/// The prefix of a cluster target's label on a host whose `-auto-backup` file uses the same label.
 pub(super) const LABEL_PREFIX: &str = "cluster:";
 
-/// One target as in the file of `-auto-backup`, but with values in place of variables and paths.
-/// It holds secrets. Each use checks its rules, because it may come from a request.
+/// One target in the format of `-auto-backup`, but with values in place of variables and paths. It
+/// holds secrets. Its rules are checked at each use, because it may come from a request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Value")]
 pub(crate) struct ClusterTarget(pub(super) Value);
@@ -32,7 +38,7 @@ impl Record for ClusterTarget {
     const KIND: &'static str = "target";
 }
 
-/// What adding a target has done.
+/// The effect of adding a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TargetChange {
     Added,
@@ -48,7 +54,7 @@ pub(crate) enum TargetError {
     File(#[from] config::ConfigFileError),
     #[error(transparent)]
     Invalid(#[from] ConfigError),
-    /// Only a box's own file may have such a target.
+    /// Such a target is allowed only in a host's own `-auto-backup` file.
     #[error("{0}")]
     BoxOnly(&'static str),
     #[error(
@@ -68,7 +74,7 @@ pub(crate) enum TargetError {
          own. If that cluster is gone now, restore its last writes first, or insist with --force"
     )]
     InUse { place: String, time: String },
-    /// The sentence says which change of the box's file is not in effect.
+    /// The message explains which change of the host's file is not in effect.
     #[error("{0}")]
     Held(String),
     #[error("two targets have the destination {0}: keep one of them")]
@@ -110,7 +116,8 @@ impl From<Value> for ClusterTarget {
     }
 }
 
-/// In a retention, release 0.5.0 takes whole days at the beginning. Stored targets have those.
+/// Rewrites a retention span into units that release 0.5.0 accepts. A span that begins with whole
+/// days is left unchanged, because that release accepts it and stored targets have that form.
 fn span_in_older_units(object: &mut Value, name: &str) {
     let days = object[name].as_str().and_then(|span| span.trim().rsplit_once('d'));
     if days.is_some_and(|(days, _)| days.parse::<u64>().is_err()) {
@@ -118,7 +125,8 @@ fn span_in_older_units(object: &mut Value, name: &str) {
     }
 }
 
-/// The parser ignores the case of names, and fields that are `null`. The rules must do so too.
+/// Lowercases field names and drops `null` fields. The parser ignores case and such fields, so the
+/// rules must see the target in the same way.
 fn with_plain_names(value: Value) -> Value {
     let Value::Object(fields) = value else { return value };
     let given = fields.into_iter().filter(|(_, value)| !value.is_null());
@@ -128,22 +136,22 @@ fn with_plain_names(value: Value) -> Value {
 }
 
 impl ClusterTarget {
-    /// Those of the cluster, in the order of their labels.
+    /// Returns the cluster's targets, ordered by label.
     pub(crate) fn all_in(state: &ClusterState) -> Vec<Self> {
         state.all().into_values().collect()
     }
 
-    /// Empty if it has none yet.
+    /// The label, or an empty string if the target has none yet.
     pub(crate) fn label(&self) -> &str {
         self.0["label"].as_str().unwrap_or_default()
     }
 
-    /// Its destination, without secrets.
+    /// Describes the destination, without secrets.
     pub(crate) fn place(&self) -> String {
         self.address().map(|it| TargetDestination::of(&it).describe()).unwrap_or_default()
     }
 
-    /// Says who will get the data, without secrets.
+    /// Describes who will be able to read the backups, without secrets.
     pub(crate) fn describe_readers(&self) -> String {
         let host = match self.address().map(|it| TargetDestination::of(&it)) {
             Ok(TargetDestination::Bucket { host, .. }) if !host.is_empty() => format!(" on {host}"),
@@ -155,7 +163,7 @@ impl ClusterTarget {
         }
     }
 
-    /// Identifies its destination.
+    /// Identifies the destination.
     pub(crate) fn id(&self) -> String {
         self.address().map(|it| TargetDestination::of(&it).id()).unwrap_or_default()
     }
@@ -176,7 +184,8 @@ impl ClusterTarget {
         TargetSpec::of_record(self.0.clone())?.safeguards()
     }
 
-    /// Fails if it would drop a safeguard of `old` without saying so.
+    /// Fails if this target would implicitly drop a safeguard (retention, `append_only`,
+    /// encryption) of `old`.
     pub(super) fn check_replaces(&self, old: &Self) -> Result<(), TargetError> {
         old.safeguards().map_or(Ok(()), |old| self.check_keeps(&old))
     }
@@ -186,7 +195,8 @@ impl ClusterTarget {
         lapse.map_or(Ok(()), |lapse| Err(TargetError::Weakened(self.place(), lapse)))
     }
 
-    /// Judges a new target on the leader, which has the targets `in_effect`. Returns the warnings.
+    /// Validates a new target on the leader, against the targets `in_effect` there. Returns the
+    /// warnings.
     pub(crate) fn review(
         &self,
         in_effect: &[TargetSummary],
@@ -200,7 +210,7 @@ impl ClusterTarget {
         Ok(warnings)
     }
 
-    /// Fails if the target would give its sender power over a box.
+    /// Fails if the target would give its sender control over a host.
     pub(super) fn check_rules(&self) -> Result<(), TargetError> {
         let (address, sub, encrypt) = (self.address()?, &self.0["sub"], &self.0["encrypt"]);
         let text = |name: &str| sub[name].as_str().unwrap_or_default();
@@ -230,18 +240,20 @@ impl ClusterTarget {
         Err(TargetError::BoxOnly(why))
     }
 
-    /// Fails if the node with this data directory could not run it.
+    /// Fails if the node with this data directory could not run the target.
     pub(crate) fn check(&self, data: &Path) -> Result<(), TargetError> {
         self.plan(data).map(drop)
     }
 
-    /// Its settings on the node with this data directory. No variable is expanded.
+    /// Returns the target's validated settings for the node with this data directory. No variable
+    /// is expanded.
     pub(in crate::backup) fn plan(&self, data: &Path) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
         let (address, mut value) = (self.address()?, self.0.clone());
         folder::check_outside(&address, data)?;
         if self.lacks_region() {
-            // The box's AWS_REGION would make it depend on who leads.
+            // Falling back to the host's `AWS_REGION` would make the region depend on which node
+            // leads.
             value["sub"]["region"] = json!(S3_REGION_DEFAULT);
         }
         Ok(BackupPlan {
@@ -255,7 +267,8 @@ impl ClusterTarget {
         (region.is_null() || region == "") && self.address().is_ok_and(|it| it.kind == "s3")
     }
 
-    /// Adds it, in place of a target with the same destination. Returns the label that it gets.
+    /// Adds the target, replacing any with the same destination. Returns its label and what
+    /// changed.
     pub(crate) fn add_to(
         &self,
         state: &mut ClusterState,
@@ -303,7 +316,7 @@ impl ClusterTarget {
     }
 }
 
-/// Says how to limit the size of a target at which the nodes remove nothing.
+/// Returns advice on limiting the size of a target from which the nodes remove nothing.
 fn lifecycle_advice(plan: &BackupPlan, place: &str) -> String {
     let rule = match plan.lifecycle_days() {
         Some(days) => format!("each file for at least {days} days"),

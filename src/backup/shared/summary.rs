@@ -1,4 +1,8 @@
-//! Describes the targets of a node without secrets, so that nodes can be compared.
+//! Describes a node's backup targets without secrets, so that they can be shown to clients and
+//! compared between nodes.
+//!
+//! Only the leader takes backups, so a node with weaker targets would silently protect less once it
+//! leads. `shortfalls` detects that.
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -11,14 +15,14 @@ use crate::backup::spec::TargetSpec;
 use crate::backup::timetable::AGE_MAX;
 use crate::{duration, os};
 
-/// Where a node has a target from.
+/// Where a node's target is configured: in the cluster state, or in its `-auto-backup` file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum TargetSource {
     #[default]
     Cluster,
     File,
-    /// The file's target stands in for the cluster's.
+    /// Both have this destination, and the file's target is used.
     Both,
 }
 
@@ -26,12 +30,12 @@ pub(crate) enum TargetSource {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TargetSummary {
-    /// Its name in this node's `/status`.
+    /// The target's name in this node's `/status`.
     pub(crate) label: String,
-    /// Its name in the cluster, unless only the file has it.
+    /// The target's name in the cluster state, or `None` if only the file has it.
     pub(crate) cluster_label: Option<String>,
     pub(crate) place: String,
-    /// Where a client can read it with its own keys.
+    /// The URL at which a client can read the target with its own credentials.
     pub(crate) url: Option<String>,
     /// Equal for the same destination.
     pub(crate) id: String,
@@ -39,20 +43,20 @@ pub(crate) struct TargetSummary {
     /// The interval or the schedule.
     pub(crate) every: String,
     pub(crate) every_ms: Option<i64>,
-    /// The interval of the archive.
+    /// The upload interval of the archive (the Raft log stored between backups).
     pub(crate) log: Option<String>,
     pub(crate) log_ms: Option<i64>,
-    /// The span of `keep`, if that is its only rule.
+    /// The time span of `keep`, if that is its only rule.
     pub(crate) keep_ms: Option<i64>,
     pub(in crate::backup) keep: Option<RetentionPolicy>,
     pub(crate) append_only: bool,
-    /// The beginning of each key that it encrypts to.
+    /// A prefix of each public key that the target encrypts to.
     pub(crate) recipients: Vec<String>,
-    /// Equal for settings that store the same files. It covers no secret.
+    /// A hash that is equal for settings that store the same files. No secret goes into it.
     pub(crate) digest: String,
-    /// Why this node does not run it.
+    /// The reason why this node does not run the target.
     pub(crate) error: Option<String>,
-    /// Only other members are told it.
+    /// The disk of a directory target. It is reported only to other members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<FolderDisk>,
 }
@@ -94,7 +98,8 @@ impl TargetSummary {
         }
     }
 
-    /// Gives the target that was read from `url` the label, the log and the retention of this one.
+    /// Copies this target's label, log interval, retention and `append_only` into `spec`, which was
+    /// parsed from `url`.
     pub(crate) fn complete(&self, mut spec: TargetSpec) -> TargetSpec {
         (spec.location.label, spec.location.lacks_log) = (self.label.clone(), self.log.is_none());
         spec.fields.set("log", json!(self.log));
@@ -123,18 +128,18 @@ impl TargetSummary {
     }
 }
 
-/// Says how a node with the targets `own` takes fewer backups than one with `other`. Each phrase
-/// follows the name of that node.
+/// Describes how a node with the targets `local` takes fewer backups than one with `other`. Each
+/// phrase is meant to follow the name of that node.
 pub(crate) fn shortfalls(own: &[TargetSummary], other: &[TargetSummary]) -> Vec<String> {
     let is_unmatched = |it: &&TargetSummary| other.iter().all(|its| its.id != it.id);
-    // The files of two boxes may each name a place of their own, such as a USB disk.
+    // The files of two hosts may each specify their own destination, such as a USB disk.
     let mut spare = own.iter().filter(|it| it.source == TargetSource::File).filter(is_unmatched);
     let compare = |wanted: &TargetSummary| {
         let mut same: Vec<_> = own.iter().filter(|it| it.id == wanted.id).collect();
         if same.is_empty() && wanted.source == TargetSource::File {
             same.extend(spare.next());
         }
-        // Several commands can have one id, and then the best counts.
+        // Several commands can have the same id, in which case the best one counts.
         let least = same.iter().map(|it| it.shortfall(wanted)).min();
         least.unwrap_or_else(|| Some(format!("takes no backups to {}", wanted.place)))
     };

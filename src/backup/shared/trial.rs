@@ -1,11 +1,13 @@
-//! Tries new targets on one node, before the cluster takes them.
+//! Tests new backup targets on one node, before `quorlite backups add` stores them in the cluster.
+//! All members run each `TrialStep`.
 //!
-//! One path can be a different disk on each box. So each node leaves an empty file, its *mark*, in
-//! a folder, and then looks for those of the others.
+//! Each member first stores a small file at the target, and removes it if it is allowed to.
 //!
-//! Each member first stores a small file at the target, and removes it if it may. A folder that
-//! only some of the voters share is refused, and so is the service's private `/tmp`. A folder on
-//! the file system of the data gets a warning, because a disk may not be mounted there.
+//! The same path can be a shared directory, or a different disk on each host. To find out which,
+//! each node creates an empty *probe file* in the directory, and then looks for the probe files of
+//! the others. A directory that only some of the voters share is refused, and so is the service's
+//! private `/tmp`. A directory on the same file system as the data gets a warning, because its disk
+//! may not be mounted.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -31,20 +33,22 @@ use crate::os::fs::{self, File};
 use crate::storage::copies;
 use crate::util::stop::Stop;
 
-/// It covers a bucket's retries after a refused connection, and ends before a forwarded request.
+/// The timeout of the first step. It allows for a bucket's retries after a refused connection, and
+/// is shorter than the timeout of a forwarded request.
 const TRIAL_MAX: Duration = Duration::from_secs(20);
 
-/// The later steps only touch a folder that has just answered.
+/// The timeout of the later steps, which only access a directory that has just responded.
 const MARKS_MAX: Duration = Duration::from_secs(8);
 
-/// All members end a step before the next begins.
+/// A step of the trial. All members finish one step before the next begins.
 #[derive(Clone)]
 pub(crate) enum TrialStep {
-    /// Tries each target, and leaves a mark in each folder.
+    /// Tests each target, and creates a probe file in each directory.
     Write,
-    /// Looks for the marks of these nodes.
+    /// Looks for the probe files of these nodes.
     Look(Vec<String>),
-    /// Removes the marks. The targets with these ids are accepted, and are separate disks.
+    /// Removes the probe files. The targets with these ids were accepted, and are on separate
+    /// disks.
     End(Vec<String>),
 }
 
@@ -72,12 +76,12 @@ impl TrialStep {
     }
 }
 
-/// What a node has found. Each phrase follows the name of that node.
+/// One node's result of a step. Each phrase is meant to follow the name of that node.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TargetTrial {
     pub(crate) failures: Vec<String>,
     pub(crate) notices: Vec<String>,
-    /// For each target, the nodes whose marks are there, as a phrase.
+    /// For each target, the nodes whose probe files are present, joined into a phrase.
     pub(crate) seen: Vec<String>,
 }
 
@@ -98,8 +102,8 @@ enum TrialError {
 }
 
 impl TargetTrial {
-    /// `names` are those of the trial and of this node. Each target gets a thread, because it may
-    /// hang in any call.
+    /// Runs one step. `names` holds the name of the trial and that of this node. Each target gets
+    /// its own thread, because any call to it may hang.
     pub(crate) fn run(
         board: &Board,
         targets: &[ClusterTarget],
@@ -135,7 +139,7 @@ impl TargetTrial {
     }
 }
 
-/// Returns the notices, and the nodes whose marks it has seen.
+/// Runs a step for one target. Returns the notices, and the nodes whose probe files were found.
 fn take_step(
     board: &Board,
     all: &[ClusterTarget],
@@ -158,7 +162,8 @@ fn take_step(
     };
     match step {
         TrialStep::Write => drop(File::create_new(mark(node)).map_err(BackendError::from)?),
-        // NFS may answer a listing from its cache, but it has never been asked for these names.
+        // Look up each name, because NFS may serve a listing from its cache but has never seen
+        // these names.
         TrialStep::Look(nodes) => {
             seen.extend(nodes.iter().filter(|it| fs::is_present(&mark(it))).cloned());
         }
@@ -167,7 +172,8 @@ fn take_step(
             if separate.contains(&new.id()) {
                 FolderDisk::name(&folder);
             }
-            // Without this folder, a leader of 0.5.0 would wait for the archive of the one before.
+            // Without this directory, a leader running 0.5.0 would wait for the previous leader's
+            // archive to appear.
             let archive = folder.join(format!("{name}{LOG}"));
             if plan.log.is_some() && separate.contains(&new.id()) && !fs::is_present(&archive) {
                 create_log_folder(&archive, &folder).map_err(BackendError::from)?;
@@ -177,7 +183,7 @@ fn take_step(
     Ok((notices, seen.join(" and ")))
 }
 
-/// Returns the notices.
+/// Tests one target, and returns the notices for the user.
 fn try_one(
     board: &Board,
     all: &[ClusterTarget],
@@ -204,7 +210,8 @@ fn try_one(
     let destination = TargetDestination::of(&plan.address);
     if let TargetDestination::Folder { folder, name } = &destination {
         folder::check_not_below(&real_path(folder), data).map_err(TargetError::from)?;
-        // The advice about access would create the directory below the bare mount point.
+        // Check the mount first, or the advice about access would create the directory below an
+        // empty mount point.
         check_mounted(folder)?;
         access::check(folder, name)?;
     }
@@ -231,7 +238,8 @@ fn try_one(
     Ok(notices)
 }
 
-/// Only a write tells wrong keys from keys that may not read. Returns a notice if its file stays.
+/// Writes a test file, because only a write distinguishes wrong credentials from write-only ones.
+/// Returns a notice if the file cannot be removed.
 fn try_write(
     backend: &dyn StorageBackend,
     is_append_only: bool,

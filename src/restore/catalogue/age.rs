@@ -1,15 +1,20 @@
-//! Counts the age of a backup in small steps, so that a clock that jumps by years adds little.
+//! Tracks the age of a backup for retention by time, without trusting the wall clock.
+//!
+//! If age were simply the current time minus the backup's time, a clock that jumps ahead by years
+//! would expire every backup. The age is therefore accumulated in small steps, and an implausibly
+//! large step adds at most one period.
 
 use serde::{Deserialize, Serialize};
 
-/// All fields are in milliseconds.
+/// The accumulated age of a backup. All fields are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct CountedAge {
     pub(crate) ms: i64,
-    /// The wall clock at the last count.
+    /// The wall clock at the last update.
     at: i64,
-    /// What the clock that was furthest ahead would have shown then. Leaders with different clocks
-    /// may take turns, and their difference must count only once.
+    /// What the clock that was furthest ahead would have shown at the last update. Leaders with
+    /// different clocks may alternate, and the difference between their clocks must count only
+    /// once.
     peak: i64,
 }
 
@@ -18,8 +23,8 @@ impl CountedAge {
         Self { ms: 0, at: taken_at, peak: taken_at }
     }
 
-    /// Counts the time up to `now`. Counts are usually `period` apart. A much longer step may be a
-    /// jump or a time without power, and counts as one period at most.
+    /// Adds the time up to `now`. Calls are usually `period` apart. A much longer step may be a
+    /// clock jump or a time without power, and counts as at most one period.
     pub(crate) fn advance(&mut self, now: i64, period: i64) {
         let mut step = now.saturating_sub(self.at);
         if step.saturating_abs() > 2 * period {

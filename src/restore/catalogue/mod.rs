@@ -1,23 +1,26 @@
-//! The catalogue: a JSON file that lists the backups at a target.
+//! The catalogue: a JSON file that lists the backups at a target. The leader maintains it, and
+//! restores and retention read it.
 //!
-//! A backup is recorded as begun before its first byte is sent, so that leftovers of a crash can be
-//! found. It is recorded as taken once it is stored. Sequence numbers only grow, so the order of
-//! backups never depends on a clock.
+//! A backup is recorded as *begun* before its first byte is sent, so that the leftovers of a crash
+//! can be found. It is recorded as *taken* once it is stored. Sequence numbers only grow, so the
+//! order of backups never depends on a clock.
 //!
 //! Several clusters may share a target, after a restore into a new cluster or by mistake. Each
-//! counts and removes only its own backups, and preserves the records of the others while their
-//! files exist. The backups from before a takeover are treated like those of another cluster. So
-//! are those that a cluster has left behind when its data was set back. Only `backup::replaced`
-//! removes the backups of others.
+//! cluster counts and deletes only its own backups, and preserves the records of the others while
+//! their files exist. Only `backup::replaced` deletes the backups of others. Two more kinds of
+//! backup are treated like those of another cluster:
 //!
-//! A takeover gives a cluster a new name. Its backups list the names that it has replaced.
+//! * Backups from before a takeover (a manual failover). A takeover gives the cluster a new name,
+//!   and its backups list the names that it has replaced.
+//! * Backups of writes that the cluster lost when its data was rolled back, for example from a disk
+//!   image.
 //!
 //! # States of a backup
 //!
 //! | from | to | when | changed by |
 //! |---|---|---|---|
 //! | | begun | the name is recorded, before the upload | the leader |
-//! | begun | begun, with its digest | the file is about to replace another in a folder | the leader |
+//! | begun | begun, with its digest | the file is about to replace another in a directory | the leader |
 //! | begun | taken | the file has its final name | the leader; after a crash the next leader, if the file matches that digest and no other record |
 //! | begun | forgotten | the upload failed | the leader; after a crash the next leader |
 //! | taken | replaced | a newer backup of the same cluster took the name | the leader, confirmed by a majority |
@@ -46,7 +49,7 @@ use crate::util::sort;
 /// The version of the format.
 const VERSION: u64 = 1;
 
-/// The file. It is written with its keys sorted.
+/// The stored form of the catalogue. It is written with its keys sorted.
 #[derive(Deserialize, Serialize)]
 struct CatalogueFile {
     version: u64,
@@ -57,7 +60,9 @@ struct CatalogueFile {
     place: Option<String>,
 }
 
-/// One backup. Only its name and number are needed, because a damaged catalogue loses all backups.
+/// The record of one backup. Only the name and the sequence number are required, and the other
+/// fields are parsed leniently, because an unreadable catalogue would lose the records of all
+/// backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct BackupRecord {
     pub(crate) name: String,
@@ -73,7 +78,7 @@ pub(crate) struct BackupRecord {
     pub(crate) index: u64,
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) term: u64,
-    /// Equal tags mean equal content.
+    /// Identifies the data, as `CLUSTER-TERM-INDEX`. Equal tags mean equal content.
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) tag: String,
     /// Size of the database; `stored_bytes` is the size of the stored file. 0 if unknown.
@@ -86,7 +91,7 @@ pub(crate) struct BackupRecord {
     pub(crate) sha256: Option<String>,
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) stored_sha256: Option<String>,
-    /// Identifies this version of the stored file; `None` if the target does not tell.
+    /// Identifies this version of the stored file; `None` if the target does not report versions.
     #[serde(rename = "mark", default, deserialize_with = "lenient")]
     pub(crate) version: Option<String>,
     #[serde(rename = "verified", default, deserialize_with = "lenient")]
@@ -102,43 +107,47 @@ pub(crate) struct BackupRecord {
     pub(crate) encrypted_to: Vec<String>,
     #[serde(flatten)]
     pub(crate) log: Option<LogAnchor>,
-    /// Taken outside the timetable, on an order or after a load or a gap. It does not count for
-    /// `keep`.
+    /// Whether the backup was taken outside the schedule: on request, or after a load or a gap in
+    /// the archive. Such a backup does not count for `keep`.
     #[serde(rename = "extra", default, deserialize_with = "lenient")]
     pub(crate) is_extra: bool,
-    /// When a scheduled backup found the data of this extra backup unchanged. It counts for that
-    /// day.
+    /// The time at which a scheduled backup was skipped because this extra backup already had its
+    /// data. This backup then counts for that day.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) scheduled_at: Option<i64>,
-    /// When its cluster still ran although another had been restored from it, in milliseconds since
-    /// 1970. It is higher than the value which that restore knew, whatever the clocks say.
+    /// A time at which this backup's cluster was still running although another cluster had been
+    /// restored from it, in milliseconds since 1970. It is always higher than the value which that
+    /// restore saw, even if the clocks disagree.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) alive_at: Option<u64>,
     /// The clusters that this backup's cluster has replaced by takeovers.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaces: Vec<String>,
-    /// What its cluster has given up without a load. Each backup takes it from the one before.
+    /// The timelines that the cluster has declared abandoned without a load. Each backup inherits
+    /// them from the previous one.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) claims: Lineage,
-    /// A leader has found another file under its name.
+    /// Whether a leader has found a different file under this backup's name.
     #[serde(rename = "broken", default, deserialize_with = "lenient")]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_broken: bool,
+    /// The states from which the backup's data descends.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) lineage: Lineage,
-    /// Its cluster was set back to before it. A lineage is too short to show that for ever.
+    /// Whether the cluster's data was rolled back to a state before this backup. This is stored
+    /// because a lineage has a limited length, and so cannot show it forever.
     #[serde(rename = "left", default, deserialize_with = "lenient")]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_left: bool,
-    /// Counted only for retention by time.
+    /// Maintained only if retention is by age.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) age: Option<CountedAge>,
-    /// The `log_cost` of its timeline's index when it was taken.
+    /// The `log_cost` of the timeline's index when the backup was taken.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) log_cost: Option<u64>,
 }
 
-/// Where the archive's log continues a backup.
+/// The position at which the archived log continues a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct LogAnchor {
     pub(crate) timeline: String,
@@ -153,7 +162,8 @@ impl BackupRecord {
         DataVersion::of(&self.tag, &self.lineage).unwrap_or_else(applied)
     }
 
-    /// Its timeline and its record in the index of that, if an archive continues it.
+    /// Returns the backup's timeline and its record for that timeline's index, if an archive
+    /// continues the backup.
     pub(crate) fn base(&self) -> Option<(String, BaseBackup)> {
         let LogAnchor { timeline, start } = self.log.clone()?;
         let base =
@@ -161,7 +171,7 @@ impl BackupRecord {
         Some((timeline, base))
     }
 
-    /// The rows of all tables, if they were counted.
+    /// The total number of rows in all tables, if they were counted.
     pub(crate) fn rows(&self) -> Option<u64> {
         let sum = self.tables.values().fold(0, |sum: u64, rows| sum.saturating_add(*rows));
         (self.is_verified && self.encrypted_to.is_empty()).then_some(sum)
@@ -172,7 +182,7 @@ impl BackupRecord {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
     }
 
-    /// Whether it belongs to one of the clusters that takeovers have `replaced`.
+    /// Whether the backup belongs to one of the clusters that takeovers have `replaced`.
     pub(crate) fn is_before(&self, replaced: &[String]) -> bool {
         replaced.iter().any(|cluster| cluster == self.cluster())
     }
@@ -184,18 +194,18 @@ pub(crate) struct Catalogue {
     /// The highest sequence number ever assigned.
     pub(crate) sequence: u64,
     pub(crate) records: Vec<BackupRecord>,
-    /// Records of other timelines, filled by `of_timeline`.
+    /// Records of other timelines, filled by `for_timeline`.
     pub(crate) others: Vec<BackupRecord>,
     /// Identifies the target, if the catalogue is stored elsewhere.
     pub(crate) place: Option<String>,
 }
 
-/// Why a catalogue cannot be parsed.
+/// The reason why a catalogue cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CatalogueError {
     #[error("it was written by a newer version of this program")]
     Newer,
-    /// It is damaged, for the given reason.
+    /// The catalogue is damaged, for the given reason.
     #[error("{0}")]
     Damaged(String),
 }
@@ -230,7 +240,8 @@ impl Catalogue {
         let mut files = BTreeMap::<&str, BackupRecord>::new();
         for record in &self.records {
             match files.get_mut(record.name.as_str()) {
-                // The file may be the old backup or the new one. Only the old one is certain.
+                // An upload to this name has begun, so the file may be the old backup or the new
+                // one. Keep the old record, which is certain, but drop its checksum.
                 Some(old) if !record.is_taken => old.stored_sha256 = None,
                 Some(_) | None => drop(files.insert(&record.name, record.clone())),
             }
@@ -238,7 +249,7 @@ impl Catalogue {
         files.into_values().collect()
     }
 
-    /// Moves to `others` the records that the state `own` does not descend from.
+    /// Moves the records of backups that the state `current` does not descend from to `others`.
     pub(crate) fn of_timeline(mut self, own: &DataVersion) -> Self {
         for record in self.records.iter_mut().filter(|record| record.cluster() == own.cluster) {
             record.is_left = !own.continues(&record.data_version(), record.is_left);
@@ -253,7 +264,7 @@ impl Catalogue {
         sort::by_key(&mut copies, |record| record.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(CatalogueFile { version: VERSION, sequence, copies, place });
-        // Without an archive, only an extra backup has this key.
+        // Without an archive, the key `extra` is only written when it is true.
         let copies = value["copies"].as_array_mut().into_iter().flatten();
         for copy in copies.filter_map(Value::as_object_mut) {
             if !copy.contains_key("timeline") && copy["extra"] == false {
@@ -312,7 +323,7 @@ impl Catalogue {
         self.records.iter_mut().rfind(|record| record.is_taken)
     }
 
-    /// Gives the newest backup a newer tag that stands for the same content.
+    /// Gives the newest backup a newer tag that denotes the same content.
     pub(crate) fn confirm(&mut self, tag: &str, lineage: &Lineage) {
         if let Some(newest) = self.newest_mut() {
             tag.clone_into(&mut newest.tag);
@@ -320,7 +331,8 @@ impl Catalogue {
         }
     }
 
-    /// Lets the newest backup take the place of the one that is scheduled `now`, if it is extra.
+    /// If the newest backup is an extra one, lets it count as the backup that is scheduled for
+    /// `now`.
     pub(crate) fn count_newest_as_scheduled(&mut self, now: i64) {
         if let Some(newest) = self.newest_mut().filter(|newest| newest.is_extra) {
             (newest.is_extra, newest.scheduled_at) = (false, Some(now));
@@ -364,12 +376,13 @@ impl Catalogue {
     }
 }
 
-/// Leaves out a table whose count is no number.
+/// Parses the row counts, and skips any table whose count is not a number.
 fn row_counts<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, u64>, D::Error> {
     let tables: BTreeMap<String, Value> = lenient(field)?;
     Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect())
 }
 
+/// Serialises `is_taken` as the word `taken` or `begun`.
 fn state<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(if *is_taken { "taken" } else { "begun" })
 }
@@ -378,6 +391,7 @@ fn read_state<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
     lenient(field).map(|state: String| state == "taken")
 }
 
+/// Serialises a time as RFC 3339.
 fn time<S: Serializer>(time: &i64, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(&rfc3339(*time))
 }

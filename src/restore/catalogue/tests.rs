@@ -1,8 +1,8 @@
-//! Tests the format of the catalogue, and its changes.
+//! Tests the file format of the catalogue (the list of backups at a target), and its updates.
 
 use super::*;
 
-/// In the format of the releases.
+/// A catalogue in the format that the releases write.
 const GOLDEN: &str = include_str!("golden.json");
 
 #[test]

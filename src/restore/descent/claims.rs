@@ -1,9 +1,17 @@
-//! Decides whether one timeline has taken the place of another.
+//! Decides whether one timeline (a series of states of one cluster) has replaced another.
 //!
-//! A restore, a takeover and a choice by the user each make a *claim*: to replace another timeline
-//! up to some entry. The claim is void if that timeline has a later write. It is also void if its
-//! cluster has given a *sign of life* that the claim does not know. A leader gives one whenever it
-//! finds a claim on its own timeline.
+//! A restore, a takeover (a manual failover) and a user's choice among diverged timelines each
+//! record a *claim*: that the new timeline replaces an old one up to some entry. The claim is void
+//! in two cases:
+//!
+//! * The old timeline has a later write.
+//! * The old cluster has recorded a *sign of life* (the timestamp `alive_at` on its backup) that is
+//!   later than the one in the claim. A leader records one whenever it finds a claim on its own
+//!   timeline.
+//!
+//! For example, a restore drill loads the newest backup of production, and thereby claims to be its
+//! successor. Production sees the claim and records a sign of life, so the drill does not outrank
+//! it even if production writes nothing more.
 
 use super::{StoredState, TimelineStates};
 use crate::db::lineage::{Ancestor, TermRange};
@@ -11,7 +19,8 @@ use crate::db::verdict::CopyVerdict;
 use crate::restore::catalogue::BackupRecord;
 
 impl StoredState {
-    /// If it claims all writes of `old`, returns the last sign of life that the claim knows.
+    /// If this state claims all writes of `old`, returns the last sign of life that the claim has
+    /// seen.
     fn claim_on(&self, old: &TimelineStates<'_>) -> Option<u64> {
         let head = old.head();
         let cluster = &head.data_version.cluster;
@@ -36,8 +45,9 @@ impl StoredState {
         loaded_at
     }
 
-    /// Whether a takeover from `cluster` has kept its writes up to `end`. The survivor goes on with
-    /// the same term ranges under a new name.
+    /// Whether a takeover from `cluster` has kept that cluster's writes up to `end`. The surviving
+    /// node continues with the same term ranges under a new cluster name. With `needs_ids`, entry
+    /// numbers that merely fit are not enough evidence.
     fn has_taken_over(&self, cluster: &str, end: TermRange, is_doubted: bool) -> bool {
         if self.backup.replaces.iter().any(|it| it == cluster) {
             return self.data_version.includes(end, is_doubted);
@@ -47,34 +57,36 @@ impl StoredState {
             && self.ancestors().any(|it| *it == Ancestor::takeover(cluster))
     }
 
-    /// Whether the file that was loaded under this name at this time had all changes of `old`.
+    /// Whether the file that was loaded under this name at this time had all changes of `old`. The
+    /// name is a prefix of the file's SHA-256, or the name of its cluster.
     fn has_loaded_file(&self, old: &TimelineStates<'_>, name: &str, time: i64) -> bool {
         let head = old.head();
         if let Some(file) = old.file(name) {
             return file.data_version.changed >= head.data_version.changed;
         }
-        // A client of release 0.4.0 names only the cluster of its backups.
+        // A client of release 0.4.0 records only the cluster of its backups.
         name == head.data_version.cluster
             && name != self.data_version.cluster
             && head.backup.taken_at <= time
     }
 
-    /// Whether its cluster was set back from the state `later`, and the user has given that up.
+    /// Whether this state's cluster was rolled back from the state `later`, and the user has
+    /// abandoned that state.
     pub(super) fn gives_up_later(&self, later: &Self) -> bool {
         later.data_version.changed > self.data_version.changed
             && later.is_claimed_by(&self.backup.claims.ancestors)
     }
 
-    /// Whether one of these ancestors names its last write, or a later one of the same term.
+    /// Whether one of `claims` covers this state's last write, or a later write of the same term.
     pub(crate) fn is_claimed_by(&self, claims: &[Ancestor]) -> bool {
         let (cluster, end) = (&self.data_version.cluster, self.data_version.term_range());
         claims.iter().any(|it| matches!(it, Ancestor::TermRange(name, range) if name == cluster && range.has(&end)))
     }
 
-    /// Whether a restore or a takeover has given it all writes of `old`.
+    /// Whether this state received all writes of `old` through a restore or a takeover.
     pub(crate) fn has_all_of(&self, old: &TimelineStates<'_>) -> bool {
         let (version, head) = (&self.data_version, &old.head().data_version);
-        // Without the key, any entry of a log may be a write.
+        // Without the decryption key, any entry of a log may be a write.
         let unread = old.logs().filter(|log| log.may_be_later).map(|log| log.backup.index);
         let end =
             TermRange { last: unread.fold(head.changed.index, u64::max), ..head.term_range() };
@@ -89,25 +101,28 @@ impl TimelineStates<'_> {
         self.0.iter().filter_map(|state| state.claim_on(old)).max()
     }
 
-    /// Whether it has got all writes of `old`, and its claim on that holds.
+    /// Whether this timeline has received all writes of `old`, and its claim on `old` is still
+    /// valid.
     pub(crate) fn continues(&self, old: &Self) -> bool {
         self.0.iter().any(|state| state.has_all_of(old)) && self.outranks(old)
     }
 
-    /// Whether only a sign of life has made its claim on `old` void.
+    /// Whether this timeline's claim on `old` is void only because of a later sign of life.
     pub(crate) fn is_outlived_by(&self, old: &Self) -> bool {
         self.claim_on(old).is_some_and(|time| time < old.alive_at())
     }
 
-    /// The last sign of life of its cluster, or 0. One from before its newest backup's data is left
-    /// out, because whoever has that data came later.
+    /// The cluster's last sign of life, or 0. Signs of life on backups with older data than the
+    /// newest backup are ignored, because any cluster that has the newest data was restored after
+    /// them.
     pub(crate) fn alive_at(&self) -> u64 {
         let newest = self.backups().next().map(|backup| backup.data_version.changed);
         let current = self.backups().filter(|backup| Some(backup.data_version.changed) == newest);
         current.filter_map(|state| state.backup.alive_at).max().unwrap_or(0)
     }
 
-    /// The sign of life that makes the claims of `others` on it void, unless they are.
+    /// Returns the sign of life that would void the claims of `others` on this timeline, or `None`
+    /// if they have no valid claim.
     pub(crate) fn next_alive_at(&self, others: &TimelineStates<'_>, now: u64) -> Option<u64> {
         let known = others.claim_on(self).filter(|known| *known >= self.alive_at())?;
         Some(now.max(known.saturating_add(1)))

@@ -1,11 +1,23 @@
-//! Groups stored states into timelines, and decides which is the newest. It does no I/O.
+//! Groups the states at the backup targets into timelines, and decides which timeline is the
+//! newest. Restores, `verify`, the list of backups and retention all use this ranking. It does no
+//! I/O.
 //!
-//! A *state* is a backup or the end of an archive. A state outranks only the states that it
-//! descends from. A *timeline* is a series of states of one cluster, each of which descends from
-//! those before. It may have several archives, each with a name of its own. Timelines have
-//! *diverged* if none descends from all the others. Only the user can choose among them.
+//! Neither clocks nor Raft indexes can order states reliably, because clocks can be wrong and
+//! indexes repeat after a data directory is rolled back. The order is therefore based on each
+//! state's *lineage*: a random id for each term with a write (a *term range*), and the ancestors
+//! that restores have brought in.
 //!
-//! `claims` says when one timeline has taken the place of another. `ranking` compares them all.
+//! * A *state* is a backup, or the end of an archived log. A state outranks only the states that it
+//!   descends from.
+//! * A *timeline* is a series of states of one cluster, each of which descends from the earlier
+//!   ones. It may have several archives, each with a different name.
+//! * Timelines have *diverged* if none descends from all the others. Only the user can choose among
+//!   them.
+//!
+//! For example, if cluster B is restored from the last state of A, B outranks A. If A then writes
+//! again, and B has written too, the two have diverged.
+//!
+//! `claims` decides whether one timeline has replaced another. `ranking` compares all timelines.
 
 mod claims;
 mod ranking;
@@ -24,22 +36,23 @@ pub(crate) use ranking::{continuations, idle_restores, newest, top_ranked};
 /// A state that a target holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredState {
-    /// The number of its target.
+    /// The position of its target in the configuration.
     pub(crate) target: usize,
     pub(crate) data_version: DataVersion,
-    /// Its `sequence` is 0 unless a catalogue lists it.
+    /// The backup's record. Its `sequence` is 0 unless a catalogue lists the backup.
     pub(crate) backup: BackupRecord,
-    /// It is the end of the timeline that `backup` names.
+    /// Whether the state is the end of a log. `backup.name` is then the name of the timeline.
     pub(crate) is_log: bool,
-    /// A list names it, but the target does not show its file.
+    /// Whether a catalogue or an index lists the state, but its file is not at the target.
     pub(crate) is_missing: bool,
-    /// A restore has tried it in vain.
+    /// Whether a restore has tried this state and failed.
     pub(crate) has_failed: bool,
-    /// The last files of its log were not read, so it may have later changes than `data_version`.
+    /// Whether the last files of its log were not read, so that the log may have later changes than
+    /// `data_version`.
     pub(crate) may_be_later: bool,
 }
 
-/// States of one cluster, the newest first.
+/// The states of one timeline, newest first.
 #[derive(Clone, Debug)]
 pub(crate) struct TimelineStates<'s>(pub(crate) Vec<&'s StoredState>);
 
@@ -48,7 +61,7 @@ pub(crate) struct TimelineStates<'s>(pub(crate) Vec<&'s StoredState>);
 struct StateOrder {
     last_change: EntryId,
     last_entry: u64,
-    /// Of equal states, that at the first target is tried first.
+    /// Among equal states, the one at the first target is tried first.
     target: Reverse<usize>,
     sequence: u64,
 }
@@ -67,13 +80,14 @@ impl StoredState {
         }
     }
 
-    /// The timeline whose log it ends, or whose log continues it.
+    /// The name of the archive that ends with this state, or that continues this backup.
     pub(crate) fn timeline(&self) -> Option<&str> {
         let own = self.is_log.then_some(&self.backup.name);
         own.or(self.backup.log.as_ref().map(|log| &log.timeline)).map(String::as_str)
     }
 
-    /// What a database that is restored from it descends from. The last term range comes first.
+    /// The ancestors of a database that is restored from this state. The last term range comes
+    /// first.
     pub(crate) fn ancestry(&self) -> Vec<Ancestor> {
         let cluster = &self.data_version.cluster;
         let mut term_ranges = Vec::new();
@@ -84,17 +98,18 @@ impl StoredState {
             .into_iter()
             .map(|term_range| Ancestor::TermRange(cluster.clone(), term_range));
         let replaced = self.backup.replaces.iter().map(|it| Ancestor::takeover(it));
-        // A lineage is cut at its end, and a takeover stands for more than an old term range does.
+        // A lineage that is too long is truncated at its end. Takeovers (manual failovers) go near
+        // the front, because they matter more than old term ranges.
         let first = own.next().into_iter().chain(replaced);
         first.chain(own).chain(self.ancestors().filter(|it| !it.is_note()).cloned()).collect()
     }
 
-    /// What its cluster has loaded or given up.
+    /// The states that the cluster has loaded or declared abandoned.
     pub(crate) fn ancestors(&self) -> impl Iterator<Item = &Ancestor> {
         self.backup.claims.ancestors.iter().chain(&self.data_version.lineage.ancestors)
     }
 
-    /// Whether it is a backup whose log was skipped; see `restore::closed`.
+    /// Whether the state is a backup whose log was skipped; see `restore::closed`.
     pub(crate) fn has_skipped_log(&self) -> bool {
         self.may_be_later && !self.is_log
     }
@@ -108,12 +123,12 @@ impl StoredState {
         }
     }
 
-    /// A cluster that has never changed its data holds nothing.
+    /// Whether the cluster has ever changed its data.
     fn has_data(&self) -> bool {
         self.data_version.changed.index > 0
     }
 
-    /// Compares by the clock, and within one millisecond by the catalogue.
+    /// Compares by wall-clock time, and within one millisecond by the catalogue's sequence numbers.
     fn is_taken_after(&self, other: &Self) -> bool {
         if self.backup.taken_at == other.backup.taken_at {
             return self.backup.sequence > other.backup.sequence;
@@ -121,7 +136,7 @@ impl StoredState {
         self.backup.taken_at > other.backup.taken_at
     }
 
-    /// The time of its last entry if that is known, or else when it was taken.
+    /// The time of the state's last entry if that is known, or else the time at which it was taken.
     fn entry_time(&self) -> i64 {
         match &self.backup.log {
             Some(log) if log.start.standing.clock > 0 => log.start.standing.clock,
@@ -129,18 +144,22 @@ impl StoredState {
         }
     }
 
-    /// A catalogue knows the order without a clock.
+    /// Whether this state was stored after `other`. The sequence numbers of a catalogue are
+    /// preferred, because they do not depend on a clock.
     fn is_stored_after(&self, other: &Self) -> bool {
         if self.target == other.target && self.backup.sequence > 0 && other.backup.sequence > 0 {
             return self.backup.sequence > other.backup.sequence;
         }
-        // A log has the times of its entries, and a backup is taken some time after its last one.
+        // A log only has the times of its entries, and a backup is taken some time after its last
+        // entry, so compare the times of the entries.
         if self.is_log || other.is_log {
             return self.entry_time() > other.entry_time();
         }
         self.backup.taken_at > other.backup.taken_at
     }
 
+    /// Whether this state descends from `old` within one cluster, or both belong to the same
+    /// archive.
     fn continues(&self, old: &Self) -> bool {
         let is_one_log = self.target == old.target
             && self.timeline().is_some_and(|it| old.timeline() == Some(it));
@@ -168,12 +187,14 @@ impl<'s> TimelineStates<'s> {
         all
     }
 
-    /// A lineage is short, so the state that is closest to `old` knows best.
+    /// Whether this timeline descends from `old`. It asks the state closest to `old`, because a
+    /// lineage has a limited length and later states may no longer record `old`.
     fn leads_back_to(&self, old: &StoredState) -> bool {
         let is_later = |it: &&&StoredState| it.data_version.changed >= old.data_version.changed;
         self.0.iter().rfind(is_later).is_some_and(|closest| closest.continues(old))
     }
 
+    /// The newest state.
     pub(crate) fn head(&self) -> &'s StoredState {
         self.0[0]
     }
@@ -182,24 +203,25 @@ impl<'s> TimelineStates<'s> {
         self.0.iter().copied().filter(|state| !state.is_log)
     }
 
-    /// The ends of its archives, the latest first.
+    /// The ends of the timeline's archives, latest first.
     pub(crate) fn logs(&self) -> impl Iterator<Item = &'s StoredState> {
         self.0.iter().copied().filter(|state| state.is_log)
     }
 
-    /// What the user gives to `--timeline`.
+    /// The name that the user passes to `--timeline`.
     pub(crate) fn name(&self) -> String {
         let log = self.logs().next().and_then(StoredState::timeline);
         log.map_or_else(|| short_name(self.head()), str::to_owned)
     }
 
-    /// The states of the timeline with this name, among them those that it shares with diverged
-    /// timelines.
+    /// Returns the states of the timeline with this name, including those that it shares with
+    /// diverged timelines.
     pub(crate) fn named(name: &str, states: &'s [StoredState]) -> Option<Self> {
         let all = Self::all(states);
         let had_name = |it: &&StoredState| it.timeline() == Some(name) || short_name(it) == name;
         let exact = all.iter().find(|timeline| timeline.name() == name);
-        // Diverged timelines share the earlier states of a name, so its last state decides.
+        // Diverged timelines share the earlier states that had this name, so the last such state
+        // decides.
         let last = states.iter().filter(had_name).max_by_key(|state| state.order());
         let found = exact.or_else(|| {
             all.iter().find(|timeline| last.is_some_and(|it| timeline.0.contains(&it)))
@@ -208,13 +230,13 @@ impl<'s> TimelineStates<'s> {
         Self::all(own).into_iter().find(|timeline| timeline.head() == found.head())
     }
 
-    /// Whether all that `old` holds is part of it, or was given up for it.
+    /// Whether this timeline contains all writes of `old`, or `old` was abandoned in its favour.
     pub(crate) fn outranks(&self, old: &Self) -> bool {
         let (head, own) = (old.head(), self.head());
         if own.has_data() != head.has_data() {
             return own.has_data();
         }
-        // Without data or without a cluster's name there is no descent to go by.
+        // Without data or without a cluster name, descent is unknown, so compare the times.
         if !own.has_data()
             || own.data_version.cluster.is_empty()
             || head.data_version.cluster.is_empty()
@@ -227,17 +249,18 @@ impl<'s> TimelineStates<'s> {
         }
     }
 
-    /// Its backup whose SHA-256 begins like this.
+    /// Returns the timeline's backup whose SHA-256 has this prefix.
     fn file(&self, sha256: &str) -> Option<&'s StoredState> {
         self.backups().find(|state| state.backup.sha256.iter().any(|own| own.starts_with(sha256)))
     }
 
-    /// Releases up to 0.3.0 did not record a restore. Their cluster counts as restored from an
-    /// earlier one, unless its oldest backup shows that it began without that data.
+    /// Guesses whether this timeline was restored from `old`, because releases up to 0.3.0 did not
+    /// record a restore. Such a cluster counts as restored from an earlier one, unless its oldest
+    /// backup shows that it began without that data.
     pub(crate) fn may_be_restored_from(&self, old: &Self) -> bool {
         let Some(first) = self.backups().next_back() else { return false };
         if self.0.iter().chain(&old.0).any(|state| state.data_version.lineage.is_kept_from_start) {
-            // A later release has begun one of them.
+            // A later release, which records restores, created one of the two clusters.
             return false;
         }
         let (cluster, old_cluster) =
@@ -255,6 +278,7 @@ impl<'s> TimelineStates<'s> {
     }
 }
 
+/// The name of a timeline that has no archive: its cluster, and the id of its last term range.
 fn short_name(state: &StoredState) -> String {
     let TermRange { id, last, .. } = state.data_version.term_range();
     format!("{}-{:06x}", state.data_version.cluster, if id == 0 { last } else { id.into() })

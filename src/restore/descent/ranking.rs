@@ -1,18 +1,24 @@
-//! Finds the newest of several timelines, or those that have diverged.
+//! Finds the newest of several timelines (series of states of one cluster), or the timelines that
+//! have diverged.
 //!
-//! An *idle restore* is a cluster that has loaded a state or taken over, and has written nothing.
-//! The timeline that it has its data from is its *source*. It holds nothing that its source lacks.
-//! So it has not diverged from the source, nor from a timeline that outranks the source.
+//! Each pair is compared with `TimelineStates::outranks`. The result is the set of timelines that
+//! no other outranks; if there are several, they have diverged.
+//!
+//! An *idle restore* is a cluster that has loaded a state or taken over from another cluster, and
+//! has written nothing since. The timeline that its data came from is its *source*. Because an idle
+//! restore holds nothing beyond its source, it has not diverged from the source, nor from a
+//! timeline that outranks the source. This keeps a restore drill from forcing the user to choose a
+//! timeline.
 
 use super::{StoredState, TimelineStates};
 use crate::db::lineage::Ancestor;
 
 struct TimelineRanking<'s> {
-    /// The one that was stored last comes first.
+    /// All timelines, the most recently stored first.
     all: Vec<TimelineStates<'s>>,
-    /// `beats[new][old]` says that the timeline `new` ranks above `old`.
+    /// `beats[new][old]` is true if the timeline `new` ranks above `old`.
     beats: Vec<Vec<bool>>,
-    /// The idle restores, each with its source.
+    /// The position in `all` of each idle restore, and that of its source.
     idle: Vec<(usize, usize)>,
 }
 
@@ -28,7 +34,7 @@ impl<'s> TimelineRanking<'s> {
             }
         }
         let mut ranking = Self { all, beats, idle };
-        // The source of one idle restore may be another.
+        // Repeat until nothing changes, because the source of one idle restore may be another.
         while ranking.lower_idle_restores() {}
         ranking
     }
@@ -42,7 +48,8 @@ impl<'s> TimelineRanking<'s> {
                 if other == idle || self.beats[idle][other] || self.beats[other][idle] {
                     continue;
                 }
-                // Then `idle` is a cluster in use that is only read, and `other` is its drill.
+                // If so, `idle` is a cluster in use that only serves reads, and `other` is a
+                // restore drill from it.
                 let is_outlived = self.all[other].is_outlived_by(&self.all[idle]);
                 if other == source || (self.beats[other][source] && !is_outlived) {
                     self.beats[other][idle] = true;
@@ -57,7 +64,7 @@ impl<'s> TimelineRanking<'s> {
         self.beats.iter().any(|new| new[old])
     }
 
-    /// The timelines that none beats, and those that only beat each other in a circle.
+    /// The timelines that no other beats, and those that only beat each other in a cycle.
     fn best(&self) -> Vec<TimelineStates<'s>> {
         let count = self.all.len();
         let mut is_below = vec![false; count];
@@ -73,7 +80,8 @@ impl<'s> TimelineRanking<'s> {
     }
 }
 
-/// Whether `new` has written nothing, and `source` can still give all that `new` has loaded.
+/// Whether `new` has written nothing, and `source` can still restore everything that `new` has
+/// loaded.
 fn is_idle_restore(new: &TimelineStates<'_>, source: &TimelineStates<'_>) -> bool {
     let head = &new.head().data_version;
     let cluster = &source.head().data_version.cluster;
@@ -98,20 +106,20 @@ fn is_idle_restore(new: &TimelineStates<'_>, source: &TimelineStates<'_>) -> boo
     }
 }
 
-/// The timelines that no other outranks, the one that was stored last first. If there are several,
-/// they have diverged.
+/// Returns the timelines that no other outranks, the most recently stored first. If there are
+/// several, they have diverged.
 pub(crate) fn top_ranked(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
     let listed = TimelineRanking::of(states).best();
     if listed.len() <= 1 {
         return listed;
     }
-    // Whoever removes the backups of a diverged timeline has chosen.
+    // A user who has deleted the backups of a diverged timeline has chosen against it.
     let present = TimelineRanking::of(states.iter().filter(|state| !state.is_missing)).best();
     if present.is_empty() { listed } else { present }
 }
 
-/// The newest timeline, or `None` if there is no state. If timelines have diverged, they are the
-/// error, unless the caller `takes_any`.
+/// Returns the newest timeline, or `None` if there is no state. If timelines have diverged, returns
+/// them as the error, unless `accepts_any` is set.
 pub(crate) fn newest(
     states: &[StoredState],
     takes_any: bool,
@@ -123,15 +131,16 @@ pub(crate) fn newest(
     Ok(best.into_iter().next())
 }
 
-/// The idle restores that another timeline ranks above.
+/// Returns the idle restores that another timeline ranks above.
 pub(crate) fn idle_restores(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
     let ranking = TimelineRanking::of(states);
     let beaten = ranking.idle.iter().filter(|(idle, _)| ranking.is_beaten(*idle));
     beaten.map(|(idle, _)| ranking.all[*idle].clone()).collect()
 }
 
-/// Like [`top_ranked`], among the timeline with this name and those that continue it. A start that
-/// was given the same name counts even if its claim is void.
+/// Like [`top_ranked`], among the timeline with this name and the timelines that continue it. A
+/// cluster whose start was configured with the same name counts even if its claim to replace that
+/// timeline is void.
 pub(crate) fn continuations<'s>(name: &str, states: &'s [StoredState]) -> Vec<TimelineStates<'s>> {
     let (named, choice) =
         (TimelineStates::named(name, states).map(|it| it.head()), Ancestor::choice(name));
@@ -147,7 +156,7 @@ pub(crate) fn continuations<'s>(name: &str, states: &'s [StoredState]) -> Vec<Ti
 }
 
 impl TimelineStates<'_> {
-    /// Whether it has loaded a state of `source`, and has written nothing.
+    /// Whether this timeline has loaded a state of `source`, and has written nothing since.
     pub(crate) fn is_idle_restore_of(&self, source: &Self) -> bool {
         is_idle_restore(self, source)
     }

@@ -1,9 +1,13 @@
-//! Tests the order of states.
+//! Tests the ranking of timelines.
+//!
+//! A state is written as its tag (`CLUSTER-TERM-INDEX`) and its lineage, whose syntax is described
+//! in `db::files::lineage`. For example, `3:2:30` is term 3 with id 2 up to entry 30, and
+//! `a:3:2:30` is the same range, loaded from cluster `a`.
 
 use super::*;
 use crate::db::lineage::Lineage;
 
-/// Makes states of one catalogue from their tags and lineages. Each is named by its number.
+/// Builds the states of one catalogue from their tags and lineages. They are named 1, 2 and so on.
 fn stored(backups: &[(&str, &str)]) -> Vec<StoredState> {
     let backup = |(sequence, (tag, lineage)): (u64, &(&str, &str))| BackupRecord {
         name: sequence.to_string(),
@@ -17,7 +21,8 @@ fn stored(backups: &[(&str, &str)]) -> Vec<StoredState> {
     (1..).zip(backups).map(|it| StoredState::of(0, backup(it))).collect()
 }
 
-/// The newest state of each timeline that no other outranks.
+/// Concatenates the names of the newest state of each top-ranked timeline. So "2" means that state
+/// 2 is the newest, and "21" that states 2 and 1 have diverged.
 fn heads(states: &[StoredState]) -> String {
     top_ranked(states).iter().map(|timeline| timeline.head().backup.name.as_str()).collect()
 }
@@ -161,7 +166,7 @@ fn a_restored_cluster_does_not_outrank_one_that_was_seen_alive_afterwards() {
     ] {
         let mut states = stored(&[PRODUCTION, drill]);
         let sign = |states: &[StoredState]| {
-            // The clock of production is behind that of the drill.
+            // The clock of production is behind that of the restore drill.
             next_alive_at(&states[0].backup, std::slice::from_ref(&states[1].backup), 5)
         };
         assert_eq!(heads(&states), "2", "{drill:?}");

@@ -1,5 +1,9 @@
-//! The planner's second stage: orders the archives of several targets by how well they reach the
-//! moment.
+//! The second stage of the restore planner: chooses among the archives of several targets.
+//!
+//! An archive that reaches the requested point in time is better than one that ends before it,
+//! which is better than one that cannot be read. Within a class, the later state wins. The best
+//! archive becomes the source of the restore, and the others become its fallbacks. The restore is
+//! refused if archives of different timelines would give different states.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,10 +14,12 @@ use crate::restore::moment::{Moment, Point};
 use crate::util::clock_record::ClockSetback;
 use crate::util::sort;
 
-/// How good an archive is for the moment. A later variant is better than any earlier one.
+/// How suitable an archive is for the requested point in time. A later variant is better than any
+/// earlier one.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SourceRank {
-    /// The archive that was written last may soon have the moment, so its error helps most.
+    /// Among failing archives, the one that was written last ranks highest. It may soon reach the
+    /// requested point in time, so its error is the most helpful.
     Fails {
         last_time: i64,
     },
@@ -24,7 +30,7 @@ enum SourceRank {
 /// Orders states by time, and then by entry.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Recency {
-    /// The time that a clock would show which had never gone back.
+    /// The time that the clock would show if it had never stepped back.
     monotonic_time: i64,
     entry: u64,
 }
@@ -38,8 +44,9 @@ pub(super) fn best_of<'a>(
     let is_one_timeline = moment == Moment::Latest || TimelineStates::all(ends).len() == 1;
     let mut setbacks = BTreeSet::new();
     if is_one_timeline {
-        // An archive that ends before a step back of the clock does not know of it. By itself it
-        // would seem to be the newest, and its times would seem unambiguous.
+        // Combine the clock steps of all archives, because an archive that ends before a backward
+        // step has no record of it. On its own, that archive would seem to be the newest, and its
+        // times would seem unambiguous.
         for archive in archives {
             if let Some(error) = &search_of(archive).repeated_time {
                 return Err(error.clone().into());
@@ -60,7 +67,7 @@ pub(super) fn best_of<'a>(
     Ok(with_fallbacks(best, others))
 }
 
-/// Fails if the archives of different timelines may mean different states by the moment.
+/// Fails if archives of different timelines may resolve `moment` to different states.
 fn refuse_disagreement<'a>(
     archives: &[&ArchiveFacts<'_>],
     moment: Moment,
@@ -81,7 +88,8 @@ fn refuse_disagreement<'a>(
 }
 
 /// For the latest state, prefers a damaged archive that goes further than the `best` intact one.
-/// The restore then fails and names the last good moment, instead of losing those writes silently.
+/// The restore then fails and reports the last restorable state, instead of silently losing those
+/// writes.
 fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> Option<RestorePlan> {
     let SearchOutcome::EndsAt(end) = search_of(best).outcome else { return None };
     for other in others {
@@ -98,7 +106,7 @@ fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> O
 fn with_fallbacks(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> RestorePlan {
     let mut plan = RestorePlan::new(best.id);
     if matches!(search_of(best).outcome, SearchOutcome::Fails { .. }) {
-        // Then all fail, and one error is enough.
+        // If the best archive fails, all of them do, and one error is enough.
         return plan;
     }
     for other in others {

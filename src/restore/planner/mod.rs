@@ -1,17 +1,20 @@
-//! Decides which archive a point-in-time restore uses. [`plan_restore`] does no I/O.
+//! Decides which archive a point-in-time restore uses. `archive_set` reads the targets and calls
+//! [`plan_restore`], which does no I/O.
 //!
-//! A target stores backups. An archive is one index with its log, at one target. A timeline can
-//! have several archives, one after the other. The decision has three stages:
+//! A *target* is a location that stores backups. An *archive* is one index with its Raft log, at
+//! one target. A *timeline* is a series of states of one cluster, and can have several archives,
+//! one after the other. The decision has three stages:
 //!
-//! 1. `shortlist` leaves one archive at each target: that of the timeline which the moment is in.
-//!    `times` helps it with a time.
-//! 2. `compare` orders these archives by how well they reach the moment.
-//! 3. If only the timeline before a takeover has the wanted entry, that timeline stands in. For a
-//!    time, stage 1 has decided this.
+//! 1. `shortlist` keeps one archive at each target: that of the timeline which contains the
+//!    requested point in time. `times` helps it when the request is a wall-clock time.
+//! 2. `compare` orders these archives by how well they reach that point.
+//! 3. If only the timeline from before a takeover (a manual failover) has the requested entry, that
+//!    timeline is used instead. For a wall-clock time, stage 1 has already decided this.
 //!
-//! Before that, on a node, `source` chooses between the local past and the archives.
+//! Before all of this, a node uses `source` to choose between its undo log and the archives.
 //!
-//! A failed read is part of the input. It refuses the restore only if the decision depends on it.
+//! Failed reads are part of the input. They make the restore fail only if the decision depends on
+//! them.
 
 mod compare;
 mod shortlist;
@@ -29,16 +32,16 @@ pub(super) use shortlist::shortlist;
 pub(super) struct PlanInput<'a> {
     pub(super) moment: Moment,
     pub(super) named_by: NamedBy<'a>,
-    /// Of diverged timelines, take the one that was stored last. Use the end of its log even if a
-    /// backup is newer.
+    /// If timelines have diverged, use the one that was stored last. Also use the end of its log
+    /// even if a backup is newer.
     pub(super) takes_any: bool,
     /// The backups and the ends of the logs. Empty if the catalogues were not read.
     pub(super) states: &'a [StoredState],
-    /// Sorted by target, and the oldest timeline of a target first. There is at least one.
+    /// Sorted by target, and within a target by age, oldest timeline first. There is at least one.
     pub(super) archives: Vec<ArchiveFacts<'a>>,
 }
 
-/// Who has said which timeline is meant. The input has only the archives of that timeline then.
+/// Who has specified the timeline. If it is specified, the input has only that timeline's archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NamedBy<'a> {
     Nobody,
@@ -48,35 +51,37 @@ pub(super) enum NamedBy<'a> {
     Cluster,
 }
 
-/// What was read of one archive.
+/// What is known about one archive.
 pub(super) struct ArchiveFacts<'a> {
-    /// Its position in [`PlanInput::archives`]. A plan names archives by it.
+    /// The archive's position in [`PlanInput::archives`]. A plan refers to archives by this id.
     pub(super) id: usize,
     pub(super) target: usize,
-    /// It has at least one backup.
+    /// The archive's index, which has at least one backup.
     pub(super) index: &'a ArchiveIndex,
-    /// The time of its newest state. For the only archive, that of its newest backup will do.
+    /// The time of the archive's newest state. If there is only one archive, the time of its newest
+    /// backup is enough.
     pub(super) last_time: Result<i64, ArchiveError>,
-    /// Needed only if it is on the [`shortlist()`] together with others.
+    /// Needed only if the archive is on the [`shortlist()`] together with others.
     pub(super) search: Option<LogSearch>,
-    /// Set if only a timeline from before its takeover has the wanted entry. It is the last entry
-    /// that both are known to share.
+    /// Set if only a timeline from before the archive's takeover has the requested entry. The value
+    /// is the last entry that both timelines are known to share.
     pub(super) shared_with_parent: Result<Option<u64>, ArchiveError>,
 }
 
-/// What the log of an archive says about the moment.
+/// The result of searching an archive's log for the requested point in time.
 pub(super) struct LogSearch {
     /// The newest state of the archive.
     pub(super) end: StoredState,
-    /// Set if the wanted time means no single state, because the clock has stepped.
+    /// Set if the requested time does not identify a single state, because the clock has stepped.
     pub(super) repeated_time: Option<ArchiveError>,
     pub(super) outcome: SearchOutcome,
 }
 
 pub(super) enum SearchOutcome {
-    /// This is the state at the moment.
+    /// This is the state at the requested point in time.
     Reaches(Point),
-    /// The log ends with this state, so it may lack writes from before the moment.
+    /// The log ends with this state, so writes from before the requested point in time may be
+    /// missing.
     EndsAt(Point),
     Fails {
         error: ArchiveError,
@@ -91,23 +96,25 @@ pub(super) struct RestorePlan {
     pub(super) warnings: Vec<PlanWarning>,
     /// The id of the archive to rebuild from.
     pub(super) source: usize,
-    /// The timeline from before its takeover stands in for the source.
+    /// Whether the timeline from before the source's takeover is used in place of the source.
     pub(super) uses_parent: bool,
-    /// Nothing was written between the end of the source and the wanted time.
+    /// Whether it is known that nothing was written between the end of the source and the requested
+    /// time.
     pub(super) is_complete: bool,
-    /// The archives at other targets, the best first, each with its state for the moment.
+    /// The archives at other targets, best first, each with its state for the requested point in
+    /// time.
     pub(super) fallbacks: Vec<(usize, Point)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PlanWarning {
-    /// This archive cannot give the moment.
+    /// This archive cannot restore the requested point in time.
     LeftOut { archive: usize, error: ArchiveError },
     /// The source is damaged. This archive is intact, but ends before the damage.
     IntactButEarlier { archive: usize, end: Point },
 }
 
-/// Why there is no plan.
+/// The reason why no restore can be planned.
 #[derive(Debug)]
 pub(super) enum PlanRefusal<'a> {
     /// None of these timelines descends from all the others.
@@ -117,7 +124,7 @@ pub(super) enum PlanRefusal<'a> {
         backup: &'a StoredState,
         log_end: &'a StoredState,
     },
-    /// An entry is wanted, and each of these archives has entry numbers of its own.
+    /// An entry was requested, but each of these archives numbers its entries independently.
     AmbiguousEntry(Vec<usize>),
     /// These archives were written at the same time by different clusters.
     Overlapping(Vec<usize>),
@@ -126,7 +133,7 @@ pub(super) enum PlanRefusal<'a> {
     Archive(ArchiveError),
 }
 
-/// Turns catalogues, indexes and a moment into the steps of a restore, or into a refusal.
+/// Turns catalogues, indexes and a point in time into the steps of a restore, or into a refusal.
 pub(super) fn plan_restore<'a>(input: &PlanInput<'a>) -> Result<RestorePlan, PlanRefusal<'a>> {
     let mut plan = match &shortlist(input)?[..] {
         [only] => RestorePlan::new(only.id),
@@ -162,12 +169,12 @@ impl RestorePlan {
 }
 
 impl ArchiveFacts<'_> {
-    /// The time of its oldest state.
+    /// The time of the archive's oldest state.
     fn first_time(&self) -> i64 {
         self.index.date_of(&self.index.bases[0])
     }
 
-    /// Whether it is known to have no state after this time.
+    /// Whether the archive is known to have no state after this time.
     fn has_ended(&self, time: i64) -> bool {
         self.last_time.as_ref().is_ok_and(|last| *last <= time)
     }

@@ -1,6 +1,13 @@
-//! The planner's first stage: finds at each target the timeline that the moment is in.
+//! The first stage of the restore planner: finds, at each target, the archive of the timeline that
+//! contains the requested point in time.
 //!
-//! A *drill* is a cluster that was restored while the original went on running.
+//! A target may hold the archives of several clusters, which followed or overlapped each other.
+//! They are narrowed down in three steps:
+//!
+//! 1. Unless a timeline was named, keep the newest timeline (for the latest state), or else leave
+//!    out *drills*. A drill is a cluster that was restored while the original kept running.
+//! 2. Apply *takeovers* (manual failovers), each of which ends the timelines that it replaced.
+//! 3. Choose by time among the remaining archives of each target, and refuse if they overlap.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +17,8 @@ use crate::restore::descent::{self, StoredState, TimelineStates};
 use crate::restore::moment::Moment;
 use crate::restore::store::ArchiveError;
 
-/// Returns at least one archive, and at most one for each target. It needs no search of a log, so
-/// it also tells the reader which logs are worth searching.
+/// Returns at least one archive, and at most one for each target. This needs no search of a log, so
+/// the caller also uses it to learn which logs are worth searching.
 pub(in crate::restore) fn shortlist<'i, 'a>(
     input: &'i PlanInput<'a>,
 ) -> Result<Vec<&'i ArchiveFacts<'a>>, PlanRefusal<'a>> {
@@ -21,7 +28,7 @@ pub(in crate::restore) fn shortlist<'i, 'a>(
         NamedBy::Nobody if input.moment == Moment::Latest => keep_newest(&mut archives, input)?,
         NamedBy::Nobody => leave_out_drills(&mut archives, input, &ranked)?,
         NamedBy::User(name) if input.moment == Moment::Latest => {
-            // Whoever names an earlier archive of a timeline means the end of that archive.
+            // A user who names an earlier archive of a timeline means the end of that archive.
             if let Some(timeline) = TimelineStates::named(name, input.states)
                 && timeline.name() == name
             {
@@ -30,13 +37,14 @@ pub(in crate::restore) fn shortlist<'i, 'a>(
         }
         NamedBy::User(_) | NamedBy::Cluster => {}
     }
-    // This spans all targets: a replaced cluster may write to one that its successor never reached.
+    // Apply this across all targets, because a replaced cluster may write to a target that its
+    // successor never reached.
     apply_takeovers(&mut archives, input.moment, &ranked)?;
     let by_target = archives.chunk_by(|one, next| one.target == next.target);
     by_target.map(|at_target| pick_by_time(at_target, input.moment, &ranked)).collect()
 }
 
-/// Keeps the wanted archives. If there is none, all stay.
+/// Keeps only the wanted archives. If none is wanted, all are kept.
 fn prefer(archives: &mut Vec<&ArchiveFacts<'_>>, is_wanted: impl Fn(&ArchiveFacts<'_>) -> bool) {
     if archives.iter().any(|archive| is_wanted(archive)) {
         archives.retain(|archive| is_wanted(archive));
@@ -81,8 +89,8 @@ fn refuse_later_backup<'a>(
     }
 }
 
-/// Leaves out the drills that wrote nothing, or that were given up. Fails for a time at which any
-/// other drill had begun.
+/// Leaves out the drills that wrote nothing or were abandoned. Fails for a time at which any other
+/// drill had already begun.
 fn leave_out_drills<'a>(
     archives: &mut Vec<&ArchiveFacts<'_>>,
     input: &PlanInput<'a>,
@@ -90,7 +98,8 @@ fn leave_out_drills<'a>(
 ) -> Result<(), PlanRefusal<'a>> {
     let mut idle = descent::idle_restores(input.states);
     if matches!(input.moment, Moment::At(_)) {
-        // A cluster that has only passed the data on was in use at its time.
+        // A cluster that only passed the data from one cluster on to the next was in use at its
+        // time, so it is not a drill.
         idle.retain(|own| {
             !(ranked.all.iter().any(|old| own.continues(old))
                 && ranked.all.iter().any(|new| new.continues(own)))
@@ -117,8 +126,8 @@ fn leave_out_drills<'a>(
     Ok(())
 }
 
-/// Leaves out the timelines whose takeover comes after `moment`, and those replaced by then. Does
-/// nothing for an entry, or if none would remain.
+/// Leaves out the timelines whose takeover comes after `moment`, and those that were replaced by
+/// then. Does nothing if an entry was requested, or if no timeline would remain.
 fn apply_takeovers(
     archives: &mut Vec<&ArchiveFacts<'_>>,
     moment: Moment,
@@ -146,8 +155,9 @@ fn apply_takeovers(
     Ok(())
 }
 
-/// Whether the archive counts at this time. Before its takeover, it does only if its first backup
-/// has all that the replaced archives have. That backup may hold writes that they never got.
+/// Whether the archive is a candidate for this time. Before its takeover, it is a candidate only if
+/// its first backup has everything that the replaced archives have. That backup may hold writes
+/// that never reached those archives.
 fn has_begun(
     archive: &ArchiveFacts<'_>,
     time: i64,
@@ -164,8 +174,8 @@ fn has_begun(
     Ok(true)
 }
 
-/// Chooses among the archives of one target. Those that may have the moment must follow one another
-/// in time.
+/// Chooses among the archives of one target. Fails unless those that may contain `moment` follow
+/// one another in time.
 fn pick_by_time<'i, 'a>(
     archives: &[&'i ArchiveFacts<'a>],
     moment: Moment,
@@ -183,6 +193,6 @@ fn pick_by_time<'i, 'a>(
             return Err(PlanRefusal::Overlapping(ids(&running)));
         }
     }
-    // For a time before all of them, the error of the oldest archive names the oldest state.
+    // For a time before all archives, return the oldest one, whose error reports the oldest state.
     Ok(running.last().copied().unwrap_or(archives[0]))
 }

@@ -1,17 +1,22 @@
-//! Decides where a node takes a moment from: its local past, another member's, or the archive.
+//! Decides where a node gets a historical state from: its own undo log (its record of recent page
+//! changes), the leader, another member's undo log, or the archive at a backup target.
+//!
+//! The local undo log is preferred. A follower answers only if no entry that it is missing could
+//! change the result, and otherwise defers to the leader. For a state that is too old, the leader
+//! first copies older undo records from other members, and only then uses the archive.
 
 use crate::db::past::{PastError, PastPoint};
 use crate::restore::moment::{Moment, Point};
 
-/// What a node knows after a look into its own past.
+/// What a node knows after it has searched its own undo log.
 #[derive(Clone, Copy)]
 pub(crate) struct SourceFacts<'a> {
     pub(crate) moment: Moment,
-    /// The node's newest state if its past has the moment, or else why it does not.
+    /// The node's newest state if its undo log has the requested point in time, or else the error.
     pub(crate) local: Result<Point, &'a PastError>,
     /// Whether the node leads, and has applied all that was committed before the request.
     pub(crate) is_current: bool,
-    /// Whether it has asked the other members for older records.
+    /// Whether the node has already asked the other members for older undo records.
     pub(crate) has_asked: bool,
     /// Whether there is an archive, and the request may use it.
     pub(crate) has_archive: bool,
@@ -19,8 +24,9 @@ pub(crate) struct SourceFacts<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SourceChoice {
-    /// What the local past says is final: the state, or its refusal.
+    /// The result from the local undo log is final, whether it is a state or an error.
     Local,
+    /// Leave the request to the leader.
     Leader,
     /// Copy older records from a member, and choose again.
     Members,
@@ -31,10 +37,10 @@ pub(crate) fn choose_source(facts: &SourceFacts<'_>) -> SourceChoice {
     use PastError::{Damaged, NotYet, TooOld, UnclearTime};
     match (facts.local, facts.moment) {
         (Ok(_), Moment::Before(_)) => SourceChoice::Local,
-        // Only a later entry shows that a node lacks no write from before that time.
+        // Only a later entry shows that the node has every write from before that time.
         (Ok(newest), Moment::At(time)) if time < newest.time => SourceChoice::Local,
         _ if !facts.is_current => SourceChoice::Leader,
-        // Whoever restores the latest state wants the archive's, and not the live database.
+        // A restore of the latest state means the end of the archive, not the live database.
         (_, Moment::Latest) if facts.has_archive => SourceChoice::Archive,
         (Ok(_) | Err(NotYet { .. } | UnclearTime(_)), _) => SourceChoice::Local,
         (Err(TooOld { .. } | Damaged(_)), _) if !facts.has_asked => SourceChoice::Members,

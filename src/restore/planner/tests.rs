@@ -1,4 +1,4 @@
-//! Tests the planner on made-up catalogues and indexes.
+//! Tests the restore planner with synthetic catalogues and archive indexes.
 
 use super::SearchOutcome::{EndsAt, Fails, Reaches};
 use super::*;
@@ -27,7 +27,7 @@ fn log_end(timeline: &str, tag: &str) -> StoredState {
     StoredState { is_log: true, ..backup(timeline, tag) }
 }
 
-/// Archives at one target. Each covers 100 ms.
+/// Builds an input with all archives at one target. Each archive covers 100 ms.
 fn one_target(indexes: &[ArchiveIndex], moment: Moment) -> PlanInput<'_> {
     let archives = indexes.iter().enumerate().map(|(id, index)| ArchiveFacts {
         id,
@@ -41,7 +41,7 @@ fn one_target(indexes: &[ArchiveIndex], moment: Moment) -> PlanInput<'_> {
     PlanInput { moment, named_by: NamedBy::Nobody, takes_any: false, states: &[], archives }
 }
 
-/// Archives at a target each, with what the searches of their logs gave.
+/// Builds an input with one archive per target, and the given outcomes of searching their logs.
 fn searched(
     indexes: &[ArchiveIndex],
     moment: Moment,

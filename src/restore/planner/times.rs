@@ -1,13 +1,19 @@
-//! Finds the archives that may have a time, where clusters have followed or overlapped each other.
+//! Helps the restore planner to find the archives that may contain a wall-clock time, when several
+//! clusters have followed or overlapped each other at a target.
+//!
+//! Times alone are unreliable, because a host may boot with a wrong clock and an idle cluster
+//! writes nothing. They are therefore combined with the ranking from `descent`, which says which
+//! timeline (a series of states of one cluster) descends from which.
 
 use super::{ArchiveFacts, PlanInput};
 use crate::node::SET_SINCE;
 use crate::os;
 use crate::restore::descent::{self, TimelineStates};
 
-/// The timelines of the input. There are none if the catalogues were not read.
+/// The timelines of the planner's input. There are none if the catalogues were not read.
 pub(super) struct RankedTimelines<'a> {
     pub(super) all: Vec<TimelineStates<'a>>,
+    /// The timelines that no other outranks. If there are several, they have diverged.
     pub(super) top: Vec<TimelineStates<'a>>,
 }
 
@@ -20,17 +26,17 @@ impl<'a> RankedTimelines<'a> {
         self.all.iter().find(|timeline| archive.belongs_to(timeline))
     }
 
-    /// Whether its timeline is known to be neither the newest nor a diverged one.
+    /// Whether the archive's timeline is known to be neither the newest nor a diverged one.
     pub(super) fn is_earlier(&self, archive: &ArchiveFacts<'_>) -> bool {
         self.of(archive).is_some() && !self.top.iter().any(|top| archive.belongs_to(top))
     }
 
-    /// `None` if it is not known.
+    /// Whether the timeline of `new` outranks that of `old`; `None` if either timeline is unknown.
     pub(super) fn outranks(&self, new: &ArchiveFacts<'_>, old: &ArchiveFacts<'_>) -> Option<bool> {
         Some(self.of(new)?.outranks(self.of(old)?))
     }
 
-    /// Those `archives` of one target whose cluster may have served at this time.
+    /// Returns those `archives` of one target whose cluster may have been serving at this time.
     pub(super) fn running_at<'i>(
         &self,
         time: i64,
@@ -38,7 +44,7 @@ impl<'a> RankedTimelines<'a> {
     ) -> Vec<&'i ArchiveFacts<'a>> {
         let mut begun = Vec::new();
         for (position, new) in archives.iter().enumerate() {
-            // A box without a clock dates its start before the cluster that it replaces.
+            // A host without a real-time clock dates its start before the cluster that it replaces.
             let is_misdated = archives[..position].iter().any(|old| {
                 new.first_time() < old.first_time().max(SET_SINCE)
                     && !old.has_ended(time)
@@ -55,17 +61,18 @@ impl<'a> RankedTimelines<'a> {
         running
     }
 
+    /// Whether the cluster of `new` was still in use after that of `old` had ended.
     fn outlasts(&self, new: &ArchiveFacts<'_>, old: &ArchiveFacts<'_>) -> bool {
         let (Ok(new_end), Ok(old_end)) = (&new.last_time, &old.last_time) else { return false };
-        // The newest cluster may be idle, and so may one that has given up a later one.
+        // The newest cluster may be idle, and so may a cluster that has abandoned a later one.
         let has_given_up = new.id < old.id && self.outranks(new, old) == Some(true);
         (has_given_up || new_end > old_end || *new_end >= old.first_time() && !self.is_earlier(new))
             && self.is_earlier(old)
             && self.outranks(old, new) == Some(false)
     }
 
-    /// Whether the end of `source` is the state at a later time, because a cluster that began after
-    /// that time has gone on from it.
+    /// Whether the end of `source` is still the state at the later `time`. That is known if a
+    /// cluster that began after `time` continued from that end.
     pub(super) fn rests_until(
         &self,
         time: i64,
@@ -80,7 +87,8 @@ impl<'a> RankedTimelines<'a> {
                 source.ends_with(end) && end.data_version.changed == own.head().data_version.changed
             })
         };
-        // A box may boot several times without a write.
+        // A host may boot several times without a write, so follow the chain of restores that wrote
+        // nothing.
         let mut same_data = Vec::from_iter(self.of(source).filter(is_last));
         for (archive, new) in all.iter().filter_map(|it| Some((it, self.of(it)?))) {
             if archive.first_time() > time && same_data.iter().any(|old| new.continues(old)) {
@@ -95,7 +103,8 @@ impl<'a> RankedTimelines<'a> {
     }
 }
 
-/// A fast clock may have dated a start that came before the wanted time. Later dates show that.
+/// Whether the archive's start time is plausible. A fast clock may have given a late date to a
+/// start that came before the requested time. That shows as later events with earlier dates.
 fn has_plausible_start(archive: &ArchiveFacts<'_>, all: &[ArchiveFacts<'_>]) -> bool {
     let next = all.get(archive.id + 1).filter(|next| next.target == archive.target);
     let setbacks = archive.index.clock.setbacks.iter().map(|setback| setback.to);

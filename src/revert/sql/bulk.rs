@@ -1,4 +1,11 @@
-//! Makes the script of a large mistake cheap in time, disk and memory.
+//! Optimisations that reduce the time, disk space and memory needed to revert many rows.
+//!
+//! The revert script normally deletes each changed row and inserts its old version. Where it is
+//! safe, this module updates only the changed columns in place instead. It also drops a table's
+//! non-unique indexes and recreates them afterwards if that is cheaper than maintaining them.
+//!
+//! In the SQL, `l` is a live row and `s` is a row of a temporary staging table: `made` holds the
+//! rows as the reverted entry left them, and `gone` holds their old versions.
 
 use std::io;
 
@@ -10,14 +17,15 @@ use crate::compare::{Change, DiffError};
 use crate::db::dump::literal::{literal_of, quote_name};
 use crate::db::inventory::count_sql;
 
-/// Fewer rows than this are reverted within a second in any way.
+/// Fewer rows than this are reverted within a second by any method.
 pub(super) const MANY_ROWS: u64 = 20_000;
 
-/// A write at a random place of a large index costs about as much as sorting this many rows.
+/// One random write to a large index costs about as much as sorting this many rows.
 const SORTED_ROWS_PER_WRITE: u64 = 5;
 
 impl RevertScript<'_> {
-    /// Whether the script sets none of these quoted columns, and adds and removes no row.
+    /// Whether the script neither sets any of these quoted columns nor adds or removes a row of
+    /// `table`.
     pub(super) fn spares(&self, table: &str, columns: &[String]) -> bool {
         let counts = self.preview.counts(table);
         let mut all = self.entry.iter().flat_map(|entry| &entry.table_changes);
@@ -29,8 +37,9 @@ impl RevertScript<'_> {
 }
 
 impl TableScript<'_> {
-    /// The columns that matter, if an UPDATE can take the entry back. Other rows are deleted and
-    /// inserted whole, because they may swap unique values or be new rows under old keys.
+    /// Returns `shape` reduced to the relevant columns, if an UPDATE can revert the entry.
+    /// Otherwise rows are deleted and inserted whole, because they may swap unique values or be new
+    /// rows with reused keys.
     pub(super) fn updated_shape(
         &self,
         shape: &TableShape,
@@ -59,7 +68,7 @@ impl TableScript<'_> {
         Ok(can_update.then_some(narrow))
     }
 
-    /// Whether the old rows have the types of the live table.
+    /// Whether the live table still has the definition, and thus the column types, of the old rows.
     pub(super) fn keeps_definition(&self) -> bool {
         let RevertScript { preview, live, entry, .. } = self.script;
         let both = preview.find("table", self.table).zip(live.find("table", self.table));
@@ -71,11 +80,12 @@ impl TableScript<'_> {
             })
     }
 
-    /// Gives the live rows the values of `gone`. The two staging tables must have been merged.
+    /// Updates the live rows to the values in `gone`. Later changes must already have been merged
+    /// into both staging tables.
     pub(super) fn update(&mut self, made: &StagingTable, gone: &StagingTable) -> io::Result<()> {
         self.refuse_staged(made, CHANGED, &format!("NOT {}", exists(made, &is_same(made))))?;
         let StagingTable { name, shape } = gone;
-        // The sign keeps SQLite from scanning the live table.
+        // The unary plus keeps SQLite from scanning the live table.
         let values: Vec<_> = gone.values().iter().map(|value| format!("+{value}")).collect();
         let (mut sets, mut tests) = (Vec::new(), Vec::new());
         for (column, value) in shape.columns.iter().zip(&values) {
@@ -96,8 +106,8 @@ impl TableScript<'_> {
         self.refuse_staged(gone, REFUSED, &format!("{} AND {differs}", gone.has_skipped()))
     }
 
-    /// Drops the indexes that are cheaper to build anew, and returns the statements that do so.
-    /// With `only_updates`, those stay whose columns do.
+    /// Drops the indexes that are cheaper to rebuild than to maintain, and returns the statements
+    /// that recreate them. With `only_updates`, indexes on unchanged columns are kept.
     pub(super) fn drop_indexes(&mut self, only_updates: bool) -> Result<String, DiffError> {
         let RevertScript { preview, live, running_triggers, .. } = self.script;
         let (rows, mut again) = (preview.counts(self.table).total(), String::new());
@@ -119,7 +129,7 @@ impl TableScript<'_> {
             }
             writeln!(self.out, "DROP INDEX main.{name};")?;
             again += &format!("{};\n", index.sql);
-            // Its statistics go with it.
+            // Dropping an index also deletes its statistics.
             if live.number(&format!("SELECT 1 FROM main.sqlite_stat1 WHERE idx={text}")).is_ok() {
                 again += &format!("ANALYZE main.{name};\n");
             }

@@ -1,15 +1,17 @@
-//! Uses the recorded row counts to show that an entry has not deleted and reinserted a row.
+//! Uses the recorded row counts to show that a log entry has not deleted and reinserted a row.
 //!
-//! An entry with a DELETE and an INSERT might have given a deleted key to a new row, and its two
-//! states would not show that. But if the DELETEs counted exactly as many rows as the table has lost,
-//! then each deleted row is still gone, and its key was not used again.
+//! An entry with a DELETE and an INSERT might have given a deleted key to a new row, and comparing
+//! the states before and after it would not show that. But if the DELETEs counted exactly as many
+//! rows as the table has lost, then each deleted row is still gone, and its key was not reused.
+//! `later_rows` relies on this to avoid refusing a revert unnecessarily.
 
 use crate::command::record::StatementOutcome;
 use crate::compare::schema::{WriteStatement, WriteVerb};
 use crate::db::history::{ExecutedStatement, LoggedStatement};
 use crate::db::lexer;
 
-/// The statements of an entry without its DELETEs from `table`, if those counted `lost` rows.
+/// Returns the statements of an entry without its DELETEs from `table`, if those deleted exactly
+/// `lost` rows. Returns `None` if the count differs or is unknown.
 pub(super) fn without_counted_deletes(
     changes: &[LoggedStatement],
     table: &str,
@@ -17,7 +19,7 @@ pub(super) fn without_counted_deletes(
 ) -> Option<Vec<LoggedStatement>> {
     let (mut others, mut deleted) = (Vec::new(), 0);
     for change in changes {
-        // Without a record, a count may belong to a statement that was rolled back.
+        // Without recorded outcomes, a count may belong to a statement that was rolled back.
         if change.outcomes.is_empty() || change.is_partial() {
             return None;
         }

@@ -1,8 +1,15 @@
-//! The data that triggers derive from other rows: balances, counters, copies and times of change.
+//! Handles data that triggers derive from other rows: balances, counters, copies and modification
+//! times.
 //!
-//! A revert must give what they would hold if the entry had never run. That is known for a sum, to
-//! which later writes have only added, and for a value that a later write has set anyway. In every
-//! other case the revert refuses, and names the trigger. No option overrides that.
+//! Triggers do not fire during a revert, yet derived data must end up as if the reverted entry had
+//! never run. The correct value is known for a sum to which later writes have only added, and for a
+//! value that a later write has overwritten anyway. In every other case the revert is refused with
+//! the name of the trigger, and no option overrides that.
+//!
+//! `DerivedColumn` describes what a trigger statement maintains. `merge_rule` decides how to merge
+//! a column that both the entry and a later write changed, and `refuse_stale_data` detects derived
+//! data that would be wrong although no row conflicts. `wanted` is the state before the entry,
+//! `seen` the state after it, and `live` the current database.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -24,39 +31,42 @@ use crate::db::lexer::Token;
 const SHARES_VALUE: &str =
     "a trigger derives one value from it and from a row that was written since";
 
-/// A column, or a whole table, that one statement of a trigger maintains. Columns are quoted.
+/// A column, or a whole table, that one statement of a trigger maintains. Column names are quoted.
 pub(super) struct DerivedColumn<'s> {
     pub(super) trigger: &'s SchemaObject,
     pub(super) event: WriteVerb,
-    /// The table that it writes to, in lower case.
+    /// The table that the statement writes to, in lower case.
     pub(super) target: String,
-    /// `None` if it adds whole rows there. With [`Formula::Input`], several rows share one of them.
+    /// `None` if the statement inserts whole rows. With [`Formula::Input`], several source rows
+    /// then share one inserted row.
     pub(super) column: Option<String>,
     pub(super) formula: Formula,
-    /// The columns of the trigger's own table that it may read.
+    /// The columns of the trigger's own table that the statement may read.
     pub(super) inputs: Vec<String>,
-    /// Limits the rows that it sets.
+    /// The column equality that limits which target rows the statement updates.
     pub(super) link: Option<RowLink>,
-    /// Whether it sets only the row that fires it.
+    /// Whether the statement updates only the row that fired the trigger.
     pub(super) stays_in_row: bool,
 }
 
-/// What becomes of a column that the entry changed, and later writes too.
+/// How to merge a column that both the reverted entry and later writes have changed.
 pub(super) enum MergeRule {
-    /// What was added since is added to the old value.
+    /// Add the later increments to the old value.
     Add,
-    /// Every change of the row sets it, so it stays even if it has the value that the entry left.
+    /// Every update of the row sets the column, so keep the live value even if it equals the value
+    /// that the entry left.
     Timestamp,
-    /// The later value stays.
+    /// Keep the later value.
     Latest,
-    /// The user decides, except in a row to which later writes have only added. `has_sums` says
-    /// whether any write has added.
+    /// The user decides, except for rows to which later writes have only added. `has_sums` is true
+    /// if any write has added.
     Ask { origins: Origins, has_sums: bool },
-    /// The revert refuses, with this advice.
+    /// Refuse the revert with this advice.
     Refuse(String),
 }
 
 impl<'s> DerivedColumn<'s> {
+    /// Returns everything that `trigger` maintains, or nothing if the object is not a trigger.
     pub(super) fn all(schema: &'s FileSchema, trigger: &'s SchemaObject) -> Vec<Self> {
         let Some(Trigger { event, condition, steps, .. }) = Trigger::of(trigger) else {
             return Vec::new();
@@ -73,7 +83,7 @@ impl<'s> DerivedColumn<'s> {
             all.push(Self { trigger, event, target, column, formula, inputs, link, stays_in_row });
         };
         for step in &steps {
-            // The triggers of a view do the work, and no one can say for which rows.
+            // A write to a view is carried out by the view's triggers, for an unknown set of rows.
             let is_view = schema.find("view", &step.target).is_some();
             let inner: Vec<_> =
                 schema.triggers().filter(|it| is_view && it.object.owner == step.target).collect();
@@ -97,14 +107,15 @@ impl<'s> DerivedColumn<'s> {
                     let is_link =
                         |name: &String| link.iter().any(|link| link.target_column == *name);
                     let mut formula = one.formula_in(scope);
-                    // It follows a column that another statement keeps.
+                    // The value depends on a column that another trigger statement maintains.
                     let is_kept = |it| it != one.column && !is_link(&it) && kept.contains(&it);
                     if formula != Formula::Clock && one.reads().any(is_kept) {
                         formula = Formula::OldValue;
                     }
                     let stays_in_row =
                         is_own && schema.identifies_row(&own.target, &shared_columns(&one));
-                    // It closes the other rows that are still open, as in `WHERE until IS NULL`.
+                    // The statement closes the other rows that are still open, as in
+                    // `WHERE until IS NULL`.
                     if is_own && !stays_in_row && one.reads().any(|it| it == one.column) {
                         formula = formula.max(Formula::Query);
                     }
@@ -130,7 +141,7 @@ impl<'s> DerivedColumn<'s> {
             && self.column.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(column))
     }
 
-    /// Whether its result depends on other rows.
+    /// Whether the derived value depends on other rows.
     pub(super) fn accumulates(&self) -> bool {
         matches!(self.formula, Formula::Sum | Formula::OldValue | Formula::Query)
     }
@@ -145,18 +156,19 @@ impl<'s> DerivedColumn<'s> {
         }
     }
 
-    /// Whether another row must change with the one that fires it.
+    /// Whether another row must change together with the row that fires the trigger.
     pub(super) fn ties_rows(&self) -> bool {
         self.formula != Formula::Clock && !self.stays_in_row
     }
 
-    /// Whether it sets the rows that share a value with the one that fires it.
+    /// Whether the statement updates the rows of its own table that share a value with the row that
+    /// fires the trigger.
     pub(super) fn stays_in_group(&self) -> bool {
         self.target == self.trigger.owner
             && self.link.as_ref().is_some_and(|link| link.target_column == link.trigger_column)
     }
 
-    /// Whether it sets a time at each UPDATE of its row.
+    /// Whether the statement sets a timestamp on every UPDATE of its row.
     pub(super) fn is_update_timestamp(&self) -> bool {
         let Some(link) = &self.link else { return false };
         let is_link = |input: &String| link.target_column.eq_ignore_ascii_case(input);
@@ -167,7 +179,7 @@ impl<'s> DerivedColumn<'s> {
             && !self.trigger.has_word("of")
     }
 
-    /// Says that its data would be wrong, and what to do.
+    /// Returns the message that the derived data would be wrong, with advice.
     pub(super) fn conflict_message(&self) -> String {
         let column = self.column.as_ref().map(|it| format!(".{}", it.trim_matches('"')));
         format!(
@@ -200,8 +212,9 @@ fn quoted(link: &RowLink) -> RowLink {
     }
 }
 
-/// How an INSERT derives whole rows, given `all` statements of triggers that write to its table.
-/// `None` for a log, which only grows or is cut by age.
+/// Returns how the INSERT `step` derives whole rows, given all trigger statements that write to its
+/// table. Returns `None` for other statements, and for a log table, which only grows or is trimmed
+/// by age.
 fn formula_of_rows<'s>(
     own: &WriteStatement<'_>,
     mut all: impl Iterator<Item = &'s WriteStatement<'s>>,
@@ -220,7 +233,7 @@ fn formula_of_rows<'s>(
     Some(if own.has_word("SELECT") { Formula::Query } else { Formula::Copy })
 }
 
-/// How the rows of a table differ between two states, if only these columns count.
+/// Counts the rows of a table that differ between two states, comparing only `columns`.
 pub(super) fn count_in(
     [old, new]: [&FileSchema; 2],
     table: &str,
@@ -276,7 +289,8 @@ impl RevertScript<'_> {
                 Origins::ByRow(_) if !is_traced => Origins::Unknown,
                 origins => origins,
             };
-            // Otherwise the script itself refuses a further write, or the user accepts it.
+            // In the other cases, the script itself refuses a further write, or the user accepts
+            // it.
             let is_assumed = match origins {
                 Origins::Set => self.options.keep_columns || self.options.skip_rows,
                 Origins::ByRow(_) => true,
@@ -296,7 +310,8 @@ impl RevertScript<'_> {
         }
     }
 
-    /// Whether a trigger copies the later values of a column. The copy would miss a corrected sum.
+    /// Whether a trigger copies later values of a column. Such a copy would miss the correction of
+    /// a sum.
     fn is_copied(&self, table: &str, column: &str) -> bool {
         let is_it = |name: &String| name.eq_ignore_ascii_case(column);
         let copies = |it: &DerivedColumn<'_>| {
@@ -313,7 +328,8 @@ impl RevertScript<'_> {
         self.derived_columns.iter().any(copies) || self.indexes_around(table).iter().any(is_fed)
     }
 
-    /// Whether a trigger writes to the table that the module `hidden` does not know.
+    /// Whether a trigger that was created or changed after the entry writes to `table`. The module
+    /// `hidden` does not know such triggers.
     fn has_newer_trigger_to(&self, table: &str) -> bool {
         self.derived_columns.iter().any(|DerivedColumn { target, trigger, .. }| {
             target.eq_ignore_ascii_case(table)
@@ -339,7 +355,8 @@ impl RevertScript<'_> {
             let then = self.seen.find("trigger", &trigger.name);
             let is_old_sum =
                 derived.formula == Formula::Sum && then.is_some_and(|it| it.sql == trigger.sql);
-            // Counting reads all changed rows, and such a sum is right whichever have moved.
+            // Counting reads all changed rows, and is unnecessary for a sum whose trigger is
+            // unchanged, which is correct whichever rows have changed.
             if preview.find("table", source).is_some() && !is_old_sum {
                 counts = count_in([self.seen, self.wanted], source, &derived.inputs)?;
             }
@@ -368,7 +385,8 @@ impl RevertScript<'_> {
                     }
                     Some(_) | None => false,
                 };
-                // A later row may have closed the others, which the entry had closed already.
+                // A later insert might have closed the other rows, had the entry not closed them
+                // already.
                 let reset = derived.column.as_slice();
                 let resets = derived.formula != Formula::Sum
                     && derived.target == *source
@@ -388,8 +406,9 @@ impl RevertScript<'_> {
         Ok(())
     }
 
-    /// Selects `list` from the rows whose sum the entry has made NULL or huge. Nothing that is
-    /// added to such a value shows.
+    /// Returns a query for `list` from the rows whose sum the entry has made NULL or huge, which
+    /// masks later additions. Returns `None` if `derived` is not a sum or the query does not
+    /// compile.
     fn select_masked_sums(&self, derived: &DerivedColumn<'_>, list: &str) -> Option<String> {
         let (table, column) = (quote_name(&derived.target), derived.column.clone()?);
         let key = self.seen.columns(&derived.target, "pk").ok()?;
@@ -405,8 +424,9 @@ impl RevertScript<'_> {
     }
 
     /// Returns the trigger's link column, such as `account_id`, and a query for those of its values
-    /// whose target rows come back, or are set back in `reset`. With `moves`, the query adds the
-    /// values in the rows that the entry changed. `None` means that all rows count.
+    /// whose target rows the revert reinserts or resets in the columns `reset`. With `moves`, the
+    /// query also returns the values in the source rows that the entry changed. `None` means that
+    /// all rows are affected.
     fn keys_of<'k>(
         &self,
         derived: &'k DerivedColumn<'_>,
@@ -439,9 +459,9 @@ impl RevertScript<'_> {
         self.seen.connection.prepare(&query).is_ok().then_some((from, query))
     }
 
-    /// An SQL condition that holds if rows of a table have come, gone or changed in these columns
-    /// since the entry. With `keys`, only the rows count that have a result of that query in that
-    /// column.
+    /// Returns an SQL condition that holds if rows of a table were inserted, deleted or changed in
+    /// `columns` since the entry. With `keys`, a column and a query, only the rows whose value in
+    /// that column is returned by the query count.
     pub(super) fn has_later_writes(
         &self,
         stage: &str,

@@ -1,8 +1,12 @@
-//! The rows that would not exist without the entry, and that later statements deleted or edited.
+//! Handles rows that would not exist without the reverted entry, and that later statements deleted
+//! or edited.
 //!
-//! Such a row needs no work if it is gone. If the entry has inserted it and it was edited since,
-//! only the user can give up that edit. In the SQL, `s` is the row after the entry, `g` is the row
-//! before it, and `l` is the live row.
+//! If such a row has been deleted (an *ended* row), the revert has nothing to do for it. If the
+//! entry inserted the row and it was edited since, deleting it would lose the edit, so it conflicts
+//! unless the user passes `--drop-edits`.
+//!
+//! In the SQL, `s` is the row after the entry (staged in the temporary table `made`), `g` is the
+//! row before it (staged in `gone`), and `l` is the live row.
 
 use std::io;
 
@@ -17,7 +21,9 @@ const EDITED: &str = "it has been changed since the entry inserted it; --drop-ed
     with that change";
 
 impl RevertScript<'_> {
-    /// A deleted row comes back as it was, and so with a mistake that was reverted without it.
+    /// Records a conflict for each table that gets rows back, if an earlier entry was reverted
+    /// while some of its rows were deleted. Those rows would come back with the earlier mistake
+    /// still in them.
     pub(super) fn refuse_reverted_values(
         &self,
         entry: &RevertedEntry,
@@ -38,8 +44,8 @@ impl RevertScript<'_> {
 }
 
 impl TableScript<'_> {
-    /// Like [`Self::merge`], but it also settles these rows. `has_values` holds if `l` has a value
-    /// in a newer column.
+    /// Like [`Self::merge`], but also handles ended rows and edits to inserted rows. The SQL
+    /// condition `has_values` holds if `l` has a value in a column added after the entry.
     pub(super) fn merge_and_settle(
         &mut self,
         entry: &RevertedEntry,
@@ -71,7 +77,7 @@ impl TableScript<'_> {
         Ok(())
     }
 
-    /// Whether other data may follow from the values of its rows, or they from other data.
+    /// Whether other data may be derived from the table's rows, or its rows from other data.
     fn has_side_effects(&self, table: &str) -> rusqlite::Result<bool> {
         let RevertScript { wanted, seen, live, .. } = *self.script;
         for schema in [wanted, seen, live] {
@@ -91,7 +97,8 @@ impl TableScript<'_> {
         Ok(!self.script.indexes_around(self.table).is_empty())
     }
 
-    /// A row whose key may have been reused is left to conflict, whatever the options.
+    /// Handles the rows that the entry inserted and that were edited since. A row whose key may
+    /// have been reused remains a conflict, whatever the options.
     fn settle_inserted(
         &mut self,
         entry: &RevertedEntry,
@@ -109,7 +116,8 @@ impl TableScript<'_> {
         let same_rows = if let Some(keys) = entry.reused.get(&table) {
             let was_deleted =
                 keys.write(&format!("{name}_reused"), &shape.key_of(&made.values()), self.out)?;
-            // The entry's rows in another table might be taken for children of the newer row.
+            // If the entry changed several tables, its rows in another table might be mistaken for
+            // children of the newer row.
             if preview.tables().count() == 1 {
                 writeln!(
                     self.out,

@@ -1,7 +1,12 @@
-//! Finds what an entry changed, and whether the live schema still fits that.
+//! Plans the revert of a log entry, and checks that the live schema still allows it.
 //!
-//! A dropped table that was created again gets its old rows. A restore of the whole database is not
-//! in the way once `undo` has taken it back.
+//! `RevertPlan::for_entry` compares the states before the entry (`wanted`) and after it (`seen`).
+//! `read_later` then analyses the statements written since. Before a script is generated,
+//! `check_schema` refuses the revert if a later schema change makes the old rows or definitions
+//! unusable, for example because a column name now refers to another column.
+//!
+//! A dropped table that was recreated gets its old rows back. A later restore of the whole database
+//! does not block the revert once `undo` has reversed that restore.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -51,7 +56,7 @@ impl RevertPlan {
         }
         let mut plan = Self::new(preview, [before, after], options);
         for mut difference in std::mem::take(&mut plan.preview.differences) {
-            // An id that was handed out must never be used again.
+            // An AUTOINCREMENT id that was handed out must never be used again.
             difference.counter.new = difference.counter.new.max(difference.counter.old);
             if plan.is_real(&difference)? {
                 plan.preview.differences.push(difference);
@@ -76,15 +81,16 @@ impl RevertPlan {
         Ok(plan)
     }
 
-    /// Says that the plan's earlier state is the one before the entry `first`.
+    /// Specifies that the plan covers a range of entries, and that its earlier state is the one
+    /// before the entry `first`.
     pub(crate) fn begin_at(&mut self, first: u64) {
         if let Some(entry) = &mut self.entry {
             entry.first = first;
         }
     }
 
-    /// Lets the next [`Self::read_later`] see which rows the entries up to `up_to` have changed.
-    /// The entries in `undone` have had no lasting effect.
+    /// Gives the next [`Self::read_later`] the undo log, so that it can see which rows the entries
+    /// up to `up_to` have changed. The entries in `undone` had no lasting effect.
     pub(crate) fn use_past(
         &mut self,
         past: Option<LocalPast>,
@@ -96,15 +102,17 @@ impl RevertPlan {
         };
         matched.past.clone_from(&past);
         rows.undone = undone.to_vec();
-        // The past has no state between the requests of one entry.
+        // The undo log has no states between the requests of one entry.
         if request.is_none() {
             (rows.past, rows.after, rows.up_to) = (past, *number, up_to);
         }
     }
 
-    /// Learns the statements since the entry. `read` must pass all of them, the newest first, as
-    /// the history lists them. It must run after the live database was copied. Returns whether a
-    /// script that is written already still holds. `scratch` names a file that may be written.
+    /// Analyses the statements since the entry, and returns whether a previously written script is
+    /// still valid.
+    ///
+    /// `read` must pass all those statements to its callback, newest first, as listed in the
+    /// history. It must run after the live database was copied. `temp_file` may be overwritten.
     pub(crate) fn read_later<E>(
         &mut self,
         scratch: &Path,
@@ -140,12 +148,13 @@ impl RevertPlan {
         ))
     }
 
-    /// The later statements that set values of the entry again. Those values stay.
+    /// Returns the later statements that wrote the entry's values again. The revert keeps those
+    /// values.
     pub(crate) fn kept_statements(&self) -> Vec<String> {
         self.entry.iter().flat_map(|entry| entry.hidden.preserved.lines()).collect()
     }
 
-    /// The later statements whose effect the revert may undo.
+    /// Returns the later statements whose effect the revert may undo.
     pub(crate) fn uncertain_statements(&self) -> Vec<String> {
         self.entry.iter().flat_map(|entry| entry.hidden.uncertain.lines()).collect()
     }
@@ -158,18 +167,20 @@ impl RevertPlan {
         Err(RevertError::Hidden(uncertain))
     }
 
-    /// How the history shows the beginning of the script.
+    /// Returns the comment that begins the script and identifies it in the history.
     pub(crate) fn comment(&self) -> String {
         RevertScript::comment(self.entry.as_ref(), &self.options)
     }
 
-    /// Whether a statement may have changed data although it failed or counted no row.
+    /// Whether the schema allows a statement to change data even though it fails or reports zero
+    /// rows.
     pub(crate) fn may_hide_changes(&self) -> bool {
         let hides = |object: &SchemaObject| object.kind == "trigger" || object.has_word("fail");
         self.preview.new.objects.iter().chain(&self.preview.old.objects).any(hides)
     }
 
-    /// Whether more differs than row ids, which VACUUM moves. Fails if SQL cannot take it back.
+    /// Whether more differs than row ids, which VACUUM renumbers. Fails if SQL cannot revert the
+    /// difference.
     fn is_real(&self, difference: &Difference) -> Result<bool, RevertError> {
         let Difference { kind, name, counter, .. } = difference;
         let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
@@ -203,7 +214,7 @@ impl RevertPlan {
 }
 
 impl RevertScript<'_> {
-    /// The advice for conflicts that the script finds.
+    /// Returns the advice to print with the conflicts that the script finds.
     pub(super) fn advice(&self) -> rusqlite::Result<&'static str> {
         Ok(match self.entry {
             None => RESTORE,
@@ -225,6 +236,7 @@ impl RevertScript<'_> {
         Ok(has(Change::Added) && has(Change::Removed))
     }
 
+    /// Fails with a list of conflicts if the schema has changed incompatibly since the entry.
     pub(super) fn check_schema(&self) -> Result<(), RevertError> {
         let Some(entry) = self.entry else { return Ok(()) };
         let (mut first, mut way) = (Vec::new(), None);
@@ -285,7 +297,8 @@ impl RevertScript<'_> {
         if count == 0 { Ok(()) } else { Err(RevertError::Conflicts { count, first, way }) }
     }
 
-    /// Says why the old values of a changed table may not belong under their names.
+    /// Returns a reason if the name of a changed table, or of one of its columns, may now refer to
+    /// something else.
     fn find_reused_name(
         &self,
         now: &SchemaObject,
@@ -306,8 +319,8 @@ impl RevertScript<'_> {
         Ok(moved.map(|column| format!("{column} may be another column now")))
     }
 
-    /// Whether this is a trigger of a changed table that did not exist for the entry, and that
-    /// writes to an index which cannot be rebuilt.
+    /// Whether `trigger` was created after the entry, belongs to a changed table, and writes to a
+    /// full-text index that cannot be rebuilt.
     fn feeds_new_index(&self, trigger: &SchemaObject) -> bool {
         let is_fed = |index: &SchemaObject| {
             index.module.is_some()
@@ -324,7 +337,7 @@ impl RevertScript<'_> {
     }
 
     /// Whether the old rows fit a table that was altered since. Columns may have been added or
-    /// dropped, but not both, because that cannot be told from a new name.
+    /// dropped, but not both, because that is indistinguishable from a rename.
     fn fits(&self, now: &SchemaObject) -> Result<bool, RevertError> {
         let columns = |schema: &FileSchema| -> rusqlite::Result<Vec<(String, bool)>> {
             let sql = "SELECT json_array(lower(name), upper(type), pk), pk > 0

@@ -1,4 +1,8 @@
-//! Why a revert or a restore of tables is refused, and what the user can do about it.
+//! The reasons why a revert or a restore of tables is refused, and the advice for each.
+//!
+//! The generated SQL script detects most conflicts itself and reports them in its error message,
+//! which this module parses back into a `RevertError`. A conflict's reason may end in advice after
+//! a semicolon, and the options mentioned there are extracted for the summary that the user sees.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +12,17 @@ use serde_json::Value;
 use crate::compare::DiffError;
 use crate::util::sql_cause::SqlCause;
 
-/// Begins the script's error if rows conflict. Their number and a JSON array follow.
+/// The prefix of the script's error if rows conflict. The number of conflicts and a JSON array
+/// follow.
 pub(super) const CONFLICTS: &str = "conflicts of a revert: ";
 
-/// The script's error if the live schema is not the one that it was written for.
+/// The script's error if the live schema differs from the schema that it was generated for.
 pub(super) const OUTDATED: &str = "the schema has changed since the preview; try again";
 
-/// Ends the conflict with an earlier revert of the same entry.
+/// The suffix of the conflict reason if the same entry has already been reverted.
 pub(crate) const TAKEN_BACK: &str = "is taken back already";
 
-/// Ends the conflict of a row whose key is certain to have been used again.
+/// The suffix of the conflict reason for a row whose key has certainly been reused.
 pub(super) const REUSED: &str = "it has been deleted, and a newer row has its key";
 
 pub(super) const TAKEN: &str = "another row has taken its key";
@@ -25,23 +30,26 @@ pub(super) const TAKEN: &str = "another row has taken its key";
 pub(super) const RENAMED: &str = "If the entry renamed a table or a column, rename it back with ALTER TABLE, \
     which keeps the later writes. If not, revert the later entries first";
 
-/// Rows or statements that are shown beside the offer of `--conflicts`. Its file has them all.
+/// The number of rows or statements shown when `--conflicts` is suggested. The conflicts file has
+/// them all.
 const SHOWN_MAX: usize = 5;
 
-/// The options with which the user states what the history cannot show. If no row is proved, the
-/// others often change nothing, so `remedy` advises them only after a rehearsal.
+/// The options with which the user asserts facts that the history cannot show. If no row is
+/// conflict-free, the other options often change nothing, so `remedy` suggests them only after a
+/// successful dry run.
 const STATING_FACTS: [&str; 4] =
     ["--keep-computed", "--reset-columns", "--same-rows", "--skip-statements"];
 
-/// Conflicts that a refusal lists. They fit on a screen.
+/// The maximum number of conflicts listed in a refusal, so that they fit on a screen.
 pub(super) const LISTED_MAX: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RevertError {
-    /// Later writes are in the way. `first` lists some of the `count`, and `way` is the advice.
+    /// Later writes conflict with the revert. `first` lists some of the `count` conflicts, and
+    /// `way` is the advice.
     #[error("later writes conflict with it:\n{}{way}", list(.first, *.count))]
     Conflicts { count: u64, first: Vec<RevertConflict>, way: String },
-    /// These later statements may have an effect that no state shows.
+    /// These later statements may have an effect that is not visible in any database state.
     #[error(
         "later statements may have been meant for its rows, and the revert would not keep their \
          effect:\n{}--skip-statements reverts all the same. Then repeat those that were meant for \
@@ -58,13 +66,14 @@ pub(crate) enum RevertError {
          goes back with the whole database"
     )]
     Opaque(String),
-    /// One request cannot be told from the others of its entry, for this reason.
+    /// One request cannot be separated from the others in its entry, for this reason.
     #[error(
         "the request cannot be told from the others, because {0}. --whole-entry takes back all of \
          them, and you can then repeat those that were right"
     )]
     Inseparable(&'static str),
-    /// A statement of the script failed, or a view or trigger would, with this message.
+    /// A statement of the script failed with this message, or a view or trigger would fail
+    /// afterwards.
     #[error("{}", explain(.0))]
     Failed(String),
     /// See [`TableRestoreRefusal`].
@@ -75,10 +84,10 @@ pub(crate) enum RevertError {
     File(DiffError),
 }
 
-/// Ends the reason of a conflict that a new id resolves.
+/// The suffix of the reason for a conflict that `--new-ids` resolves.
 pub(super) const NEW_IDS_HELP: &str = "; --new-ids gives that row a free id";
 
-/// A row, or an element of the schema, that a later write has put in the way.
+/// A row or schema object that cannot be reverted because of a later write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RevertConflict {
     /// The name of a table, index, view, trigger or pragma.
@@ -88,7 +97,8 @@ pub(crate) struct RevertConflict {
     pub(crate) why: String,
 }
 
-/// How the changed rows divide, and how many later statements may need repeating.
+/// The numbers of conflict-free rows (`proved`), conflicting rows (`in_doubt`), and later
+/// statements that may need repeating. The field names are JSON keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DoubtCounts {
     pub(crate) proved: u64,
@@ -113,7 +123,8 @@ impl std::fmt::Display for DoubtCounts {
 }
 
 impl RevertConflict {
-    /// Without the options that decide a row. What is to be done about a definition stays.
+    /// Returns the conflict without the advice on options for a row. Advice about a schema object
+    /// is kept.
     fn in_short(&self) -> Self {
         let end = self.row.as_ref().and(self.why.find("; ")).unwrap_or(self.why.len());
         Self { why: self.why[..end].to_owned(), ..self.clone() }
@@ -121,8 +132,8 @@ impl RevertConflict {
 }
 
 impl RevertError {
-    /// The refusal for a reader who is then offered `--conflicts` or another remedy. Unless
-    /// `may_be_same_rows`, it does not name `--same-rows`.
+    /// Formats the refusal with `counts`, for a user who is then offered `--conflicts` or another
+    /// remedy. Mentions `--same-rows` only if `may_be_same_rows`.
     pub(crate) fn beside(&self, counts: DoubtCounts, may_be_same_rows: bool) -> String {
         let (lines, mut options) = match self {
             Self::Conflicts { count, first, .. }
@@ -157,7 +168,7 @@ impl RevertError {
         text
     }
 
-    /// The options that the listed conflicts mention.
+    /// Returns the command-line options that the listed conflicts mention.
     pub(super) fn named_options(&self) -> BTreeSet<&str> {
         self.conflicts().iter().flat_map(|conflict| options_in(&conflict.why)).collect()
     }
@@ -170,7 +181,8 @@ impl RevertError {
         if let Self::Conflicts { first, .. } = self { first } else { &[] }
     }
 
-    /// Whether a script that has failed so on the cluster may work if it is made again.
+    /// Whether a script that failed on the cluster with this error may succeed if it is
+    /// regenerated.
     pub(crate) fn may_be_outdated(&self) -> bool {
         matches!(self, Self::Conflicts { .. } | Self::Refused(_))
             || matches!(self, Self::Failed(why) if !Self::lacks_means(why))
@@ -180,7 +192,7 @@ impl RevertError {
         matches!(self, Self::Conflicts { way, .. } if way == RENAMED)
     }
 
-    /// One line, without advice.
+    /// Returns the first reason on one line, without advice.
     pub(super) fn first_reason(&self) -> String {
         let text = match self {
             Self::Conflicts { first, .. } => list(first, 0),
@@ -190,7 +202,8 @@ impl RevertError {
         text.split(['\n', ';']).next().unwrap_or_default().trim().to_owned()
     }
 
-    /// Whether a script has failed with this message for a reason that lies in no row.
+    /// Whether `message` reports a missing resource (an extension, disk space or memory) rather
+    /// than a problem with the rows.
     pub(super) fn lacks_means(why: &str) -> bool {
         matches!(
             SqlCause::of(None, why),
@@ -198,13 +211,14 @@ impl RevertError {
         )
     }
 
-    /// Interprets the error of a script whose dry run has passed.
+    /// Parses the error of a script that failed on the cluster after its dry run had succeeded.
     pub(crate) fn since_preview(message: &str) -> Self {
         Self::of_script(message, "The database has changed since the preview, so try again")
     }
 
+    /// Parses the error message of a script. `advice` is shown with any conflicts.
     pub(super) fn of_script(message: &str, way: &str) -> Self {
-        // The user never sees the script, so the number of a statement says nothing.
+        // The user never sees the script, so the statement number would be meaningless.
         let message = message.rsplit_once(" (statement ").map_or(message, |(why, _)| why);
         let conflict = |one: &Value| {
             let text = |at: usize| one[at].as_str().map(str::to_owned);
@@ -224,7 +238,7 @@ impl RevertError {
         self.conflicts().iter().any(|conflict| conflict.why.ends_with(NEW_IDS_HELP))
     }
 
-    /// Whether a script that has failed with this message may work where an extension is loaded.
+    /// Whether a script that failed with `message` may succeed where an extension is loaded.
     pub(crate) fn needs_extension(why: &str) -> bool {
         SqlCause::of(None, why) == Some(SqlCause::NoExtension)
     }
@@ -236,7 +250,7 @@ impl<E: Into<DiffError>> From<E> for RevertError {
     }
 }
 
-/// One line for each of the `first` conflicts, and one for the rest.
+/// Returns one line for each of the `first` conflicts, and one line with the number of the rest.
 fn list(first: &[RevertConflict], count: u64) -> String {
     let line = |RevertConflict { name, row, why }: &RevertConflict| match row {
         Some(row) => format!("  {name}, row {row}: {why}\n"),
@@ -246,7 +260,8 @@ fn list(first: &[RevertConflict], count: u64) -> String {
     first.iter().map(line).chain((more > 0).then(|| format!("  and {more} more\n"))).collect()
 }
 
-/// One indented line for each of the first statements, and one for the rest.
+/// Returns one indented line for each of the first statements, and one line with the number of the
+/// rest.
 pub(crate) fn list_statements(all: &[String]) -> String {
     list_some(all, LISTED_MAX)
 }
@@ -278,7 +293,7 @@ fn explain(why: &str) -> String {
 /// Why a restore of tables is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TableRestoreRefusal {
-    /// A row differs under a key that SQLite may have given out again.
+    /// A row differs from the backup, and SQLite may have reused its key.
     #[error(
         "row {key} of {table} differs from the file's; if it is the same row, add \
          --same-rows; if a newer row has taken the key, first move that row and its \
@@ -286,7 +301,7 @@ pub(super) enum TableRestoreRefusal {
          revert ENTRY --new-ids"
     )]
     KeyReused { table: String, key: String },
-    /// The name of a column may mean another column now.
+    /// The name of a column may now refer to another column.
     #[error(
         "{column} of {table} may be another column than the file's; if a column was \
          renamed, give the newer one a free name and rename it back for the restore; if \
@@ -294,21 +309,21 @@ pub(super) enum TableRestoreRefusal {
          rows with quorlite query --in FILE SQL"
     )]
     Moved { table: String, column: String },
-    /// The file's table may be called `heir` now.
+    /// The backup's table may have been renamed to `heir`.
     #[error(
         "{heir} has more of the file's rows than {table}; if {table} was renamed to that, \
          give the newer table a free name and rename it back for the restore; if the rows \
          belong into {table}, add --same-columns"
     )]
     Replaced { table: String, heir: String },
-    /// A table without a key has rows that may be new, or changed old ones.
+    /// A table without a key has rows that may be either new rows or changed old rows.
     #[error(
         "{table} has no primary key, and rows that the file lacks stand where old rows \
          are gone; if no old row has changed, add --same-rows; if some have, \
          first change them back or delete them"
     )]
     NewOrChanged { table: String },
-    /// The two definitions of a table share no key and no row id.
+    /// The two definitions of a table share neither a key nor a row id, so rows cannot be matched.
     #[error(
         "no key tells which rows of {table} are gone; copy them with quorlite query --in \
          FILE SQL, or drop the table first to get the file's"
@@ -320,10 +335,10 @@ pub(super) enum TableRestoreRefusal {
          back for the restore; if not, add a column {old} for the restore"
     )]
     Renamed { table: String, old: String, new: String },
-    /// The triggers of a table cannot keep an index right.
+    /// The triggers of a table cannot keep a full-text index consistent.
     #[error("the triggers of {table} cannot keep the index {index} right; {way}")]
     Index { table: String, index: String, way: IndexAdvice },
-    /// A trigger derives data from a table, and `table` must come from the file too.
+    /// A trigger derives data from a table, so `table` must be restored from the backup too.
     #[error(
         "{complaint}. Or restore all of {table} with it, or take back one statement \
          with quorlite revert"
@@ -331,19 +346,19 @@ pub(super) enum TableRestoreRefusal {
     Derived { complaint: String, table: String },
 }
 
-/// What the user can do about an index that the restore would leave wrong.
+/// What the user can do about a full-text index that the restore would leave inconsistent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum IndexAdvice {
-    /// It comes from the file, with these tables.
+    /// Restore the index from the backup by also specifying these tables.
     #[error("add --table {}", .0.join(" --table "))]
     Name(Vec<String>),
-    /// The same, but only whole.
+    /// The same, but without `--only-missing`.
     #[error("leave out --only-missing, and restore --table {}", .0.join(" --table "))]
     NameWhole(Vec<String>),
-    /// The file lacks it.
+    /// Drop the index, because the backup does not have it.
     #[error("drop it and its triggers, and build it afterwards")]
     Drop,
-    /// This table must get the file's definition and row ids.
+    /// Drop this table first, because it must get the backup's definition and row ids.
     #[error("drop {0} first to get the file's")]
     Anew(String),
 }

@@ -1,9 +1,12 @@
-//! Checks that the script breaks no foreign key, view or trigger.
+//! Checks that the script of a revert or a restore of tables breaks no foreign key, view or
+//! trigger.
 //!
-//! A database may have rows without their parent. Only one that neither the live database nor the
-//! wanted state has is a reason to refuse.
+//! The script runs with foreign keys off, so it checks them with its own queries. A database may
+//! already have orphans (rows without their parent), so only an orphan that exists neither in the
+//! live database nor in the wanted state (the state being restored) causes a refusal.
 //!
 //! SQLite checks the names in views and triggers only when it compiles a statement that uses them.
+//! The dry run therefore compiles one such statement for each after the script has run.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -26,7 +29,7 @@ use crate::db::{extensions, fault};
 type TableFinder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s FileSchema, &'s SchemaObject)>;
 
 impl RevertScript<'_> {
-    /// Records the rows that lack a parent already.
+    /// Writes the statements that record the rows that are already orphans.
     pub(super) fn record_existing_orphans(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let (before, live) = (self.wanted, self.live);
         writeln!(
@@ -83,8 +86,9 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
         Ok(())
     }
 
-    /// Returns queries for each foreign key that the revert may break. `foreign_key_check` would
-    /// not do: it names a row only by its row id, if at all.
+    /// Returns queries for the orphans of each foreign key of `child` that the script may break.
+    /// `foreign_key_check` is insufficient, because it identifies a row only by its row id, if at
+    /// all.
     fn orphans(
         &self,
         schema: &FileSchema,
@@ -142,7 +146,7 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
     }
 
     /// Whether the script redefines the table, may set these columns in it, or has rows of the kind
-    /// that `tally` picks: added or removed.
+    /// that `tally` selects (added or removed).
     fn changes_rows(&self, table: &str, columns: &[String], tally: fn(&Counts) -> &Tally) -> bool {
         !self.spares(table, columns)
             && self.preview.find("table", table).is_some_and(|table| {
@@ -151,7 +155,8 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
             })
     }
 
-    /// Lists the uses of views and triggers, without those that fail already.
+    /// Lists the statements that use each view and trigger, except those that already fail to
+    /// compile.
     pub(super) fn compile_checks(&self) -> CompileChecks {
         let mut all = CompileChecks::of(self.result().map(|(_, object)| object));
         let is_back = |owner: &str| {
@@ -169,10 +174,11 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
     }
 }
 
-/// A table or view in lower case, and the kind of statement.
+/// The lower-case name of a table or view, and the kind of statement to compile against it.
 type CompileCheck = (String, &'static str);
 
-/// What must compile afterwards, with the names of the views and triggers that it runs.
+/// The statements that must compile after the script, each with the names of the views and triggers
+/// that it uses.
 pub(super) struct CompileChecks(BTreeMap<CompileCheck, Vec<String>>);
 
 impl CompileChecks {
@@ -190,7 +196,7 @@ impl CompileChecks {
         Self(compile_checks)
     }
 
-    /// Compiles each use in the scratch copy on which the script has run.
+    /// Compiles each statement in the copy of the database on which the script has run.
     pub(super) fn check(&self, copy: &Path) -> Result<(), RevertError> {
         let connection = Connection::open(copy)?;
         extensions::add_to(&connection)?;
@@ -203,7 +209,7 @@ impl CompileChecks {
 }
 
 fn compile(connection: &Connection, (owner, verb): &CompileCheck) -> rusqlite::Result<()> {
-    // Foreign keys would draw in the triggers of other tables.
+    // Foreign key actions would also compile the triggers of other tables.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
     let table = quote_name(owner);
     let sql = match *verb {

@@ -1,4 +1,8 @@
-//! Finds how newer rows have got their ids: when, and whether a statement may have named them.
+//! Finds out how newer rows got the ids of deleted rows, for a revert with `--new-ids`.
+//!
+//! `renumbering` needs to know when each id was reused, so that it moves only the newer row's
+//! children, and whether a statement specified the id explicitly instead of letting SQLite choose
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +14,8 @@ use crate::compare::schema::FileSchema;
 use crate::db::past::{PastKind, PastStep};
 
 impl TakenIds {
-    /// Groups the ids, as JSON arrays, by the last entry after which no row had them. `None` if
-    /// the local past does not show that.
+    /// Groups the ids, as JSON arrays, by the last entry after which no row had them. Returns
+    /// `None` if the undo log does not show that.
     pub(super) fn last_free(&self, rows: &LaterRows) -> Option<Vec<(u64, String)>> {
         let (id, mut left) = (&self.columns[0], self.newer.clone());
         let (mut finder, mut groups) = (RowFinder::default(), Vec::new());
@@ -37,7 +41,8 @@ impl TakenIds {
         left.is_empty().then_some(groups)
     }
 
-    /// A row under an id that a statement has named may be the deleted row, saved again.
+    /// Whether a later statement may have specified one of the ids. The row with that id may then
+    /// be the deleted row, saved again.
     pub(super) fn may_be_named(
         &self,
         entry: &RevertedEntry,

@@ -1,8 +1,14 @@
-//! Keeps the virtual tables right that mirror other tables, such as full-text indexes.
+//! Keeps virtual tables that mirror other tables, such as full-text indexes, consistent during a
+//! revert or a restore of tables.
 //!
-//! An index with rows of its own is taken back like any table. One with `content=` is rebuilt only
-//! if it holds every row as it is. Otherwise the statements of the triggers that write to it run
-//! during the script, and no other statement does. Where that is not enough, nothing is changed.
+//! "Index" in this file means such a virtual table. Triggers normally *feed* it, but they do not
+//! fire during the script. An index that stores its own rows is reverted like any table. An index
+//! with `content=` is rebuilt only if it holds every row unmodified. Otherwise it *follows* its
+//! triggers: the trigger statements that write to it run during the script, and no others do. Where
+//! that is not enough, the script is refused.
+//!
+//! `wanted` is the state being restored, `seen` is the state that the plan starts from, and `live`
+//! is the current database.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -22,25 +28,27 @@ const NO_MIRROR: &str = "the index does not hold every row as it is, so it canno
 const LOST: &str = "the index did not hold every row as it is, so it cannot be rebuilt; create and \
     fill it yourself, or name it and its tables in quorlite restore --before ENTRY --table NAME";
 
-/// An index of so many rows is rebuilt in a moment, and that also mends what it has missed.
+/// An index with up to this many rows is rebuilt quickly, which also repairs any writes that it has
+/// missed.
 const REBUILT_ROWS_MAX: u64 = 1_000;
 
 /// What the script does for an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IndexAction {
-    /// It is untouched, or taken back like any table.
+    /// The index is unaffected, or is reverted like any table.
     Nothing,
     Rebuild,
-    /// No trigger shows what it holds, so a rebuild before or after the changes must give its
-    /// words.
+    /// No trigger shows what the index holds, so a rebuild either before or after the changes must
+    /// reproduce its current terms.
     TestAndRebuild,
-    /// The triggers keep it right.
+    /// The index's triggers run during the script.
     Follow,
     Refuse(&'static str),
 }
 
 impl<'p> RevertScript<'p> {
-    /// Records a conflict for each index that would be wrong. The tables must still be unchanged.
+    /// Records a conflict for each index that would be inconsistent. Must precede the script's
+    /// changes to the tables.
     pub(super) fn check_indexes(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (index, choice)) in self.indexes.iter().enumerate() {
             let prefix = format!("quorlite_index_{number}");
@@ -85,6 +93,8 @@ impl<'p> RevertScript<'p> {
         Ok(())
     }
 
+    /// Returns the triggers that must run during the script, each with a definition reduced to the
+    /// statements that are needed.
     pub(super) fn find_running_triggers(&self) -> Vec<(&'p SchemaObject, String)> {
         let indexes = self.indexes.iter().filter(|(_, choice)| *choice == IndexAction::Follow);
         let mut followed = self.preview.restore.followed.clone();
@@ -130,7 +140,7 @@ impl<'p> RevertScript<'p> {
             return IndexAction::Nothing;
         }
         let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
-        // No trigger fills the index, and it is the same in both states, so it can stay as it is.
+        // No trigger fills the index and it is the same in both states, so it can remain unchanged.
         // A revert still tests a complete index, because the application may have rebuilt it since.
         let is_apart = changed.is_empty()
             && !is_back
@@ -149,8 +159,9 @@ impl<'p> RevertScript<'p> {
         }
     }
 
-    /// Whether a large index can follow its triggers, because they alone have carried the entry's
-    /// changes into it. The number of its rows shows a REPLACE, which fires no DELETE trigger.
+    /// Whether a large index can follow its triggers instead of being rebuilt, because only they
+    /// carried the entry's changes into it. Its row count reveals a REPLACE, which fires no DELETE
+    /// trigger.
     fn can_spare_rebuild(
         &self,
         object: &SchemaObject,
@@ -183,12 +194,13 @@ impl<'p> RevertScript<'p> {
         feeders.filter(|trigger| self.preview.replaces("trigger", &trigger.name))
     }
 
-    /// Whether no trigger leaves out a new row, or changes its values.
+    /// Whether no trigger omits a new row from the index or transforms its values.
     pub(super) fn is_fed_plainly(&self, index: &str) -> bool {
         is_fed_plainly(index, &[self.wanted, self.seen, self.live])
     }
 
-    /// The fed indexes with rows of their own that this table feeds, or that it is.
+    /// Returns the trigger-fed indexes with their own storage that `table` feeds, including `table`
+    /// itself if it is one.
     pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
         let table = table.to_ascii_lowercase();
         let has_rows = |one: &&SchemaObject| {
@@ -203,7 +215,7 @@ impl<'p> RevertScript<'p> {
         indexes.filter(is_around).collect()
     }
 
-    /// Whether the script changes this table or view, or one that it may read.
+    /// Whether the script changes the table or view `source`, or anything that `source` may read.
     fn reads_changes(&self, source: &SchemaObject) -> bool {
         let (mut seen, mut open) = (BTreeSet::from([&source.owner]), vec![source]);
         while let Some(one) = open.pop() {
@@ -218,7 +230,7 @@ impl<'p> RevertScript<'p> {
         false
     }
 
-    /// Whether deleting and inserting rows of these tables leaves the index right.
+    /// Whether deleting and inserting rows of these tables keeps the index consistent.
     fn can_follow(&self, tables: &BTreeSet<String>, index: &str) -> bool {
         let texts = |schema: &FileSchema| -> BTreeSet<String> {
             schema
@@ -230,7 +242,7 @@ impl<'p> RevertScript<'p> {
         texts(self.live) == texts(self.seen) && tables.iter().all(can_follow)
     }
 
-    /// An index has missed what was written while it or one of its triggers was gone.
+    /// Records a conflict if the index missed writes while it or one of its triggers was dropped.
     fn refuse_missed_writes(
         &self,
         index: &SchemaObject,
@@ -267,7 +279,7 @@ fn is_fed_plainly(index: &str, schemas: &[&FileSchema]) -> bool {
     inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(WriteStatement::is_plain))
 }
 
-/// Whether triggers put every row of the `content` table into the index as it is.
+/// Whether triggers copy every row of the `content` table into the index unmodified.
 pub(super) fn is_mirror(index: &SchemaObject, schemas: &[&FileSchema]) -> bool {
     let RowStorage::External(content) = index.storage() else { return false };
     let copies = |one: Trigger<'_>| {
@@ -279,7 +291,7 @@ pub(super) fn is_mirror(index: &SchemaObject, schemas: &[&FileSchema]) -> bool {
     is_fed_plainly(&index.owner, schemas) && schemas.iter().any(is_fed)
 }
 
-/// The number of rows that an FTS5 index has in its record of averages.
+/// Returns the row count that an FTS5 index stores in its averages record.
 fn fts5_rows(schema: &FileSchema, index: &SchemaObject) -> Option<u64> {
     if !index.is_of_module("fts5") {
         return None;
@@ -290,15 +302,16 @@ fn fts5_rows(schema: &FileSchema, index: &SchemaObject) -> Option<u64> {
     u64::try_from(take_varint(&mut &record[..])?).ok()
 }
 
-/// Whether a state has the index, and does not show that it has an entry for each row.
+/// Whether `schema` has the index, and it cannot be confirmed that the index has an entry for every
+/// row.
 fn lacks_rows(schema: &FileSchema, index: &str, content: &str) -> bool {
     let [sizes, content] = [&format!("{index}_docsize"), content].map(quote_name);
     let sql = format!("SELECT (SELECT count(*) FROM main.{sizes})-count(*) FROM main.{content}");
     schema.find("table", index).is_some() && !matches!(schema.number(&sql), Ok(0))
 }
 
-/// An SQL condition that holds if the words of an index are not those that were saved. FTS's own
-/// check would not do: it fails as if the database were corrupt.
+/// Returns an SQL condition that holds if the terms of an index differ from the saved terms. FTS's
+/// own integrity check is unsuitable, because it fails as if the database were corrupt.
 fn differs(prefix: &str) -> String {
     differ(&format!("SELECT * FROM {prefix}_now"), &format!("SELECT * FROM {prefix}_then"))
 }

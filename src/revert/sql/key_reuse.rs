@@ -1,11 +1,17 @@
-//! Notices a row that may be a new one with a reused key.
+//! Detects rows that may be new rows with a reused key, during a revert or a restore of tables.
 //!
-//! Two states cannot tell a changed row from a new row that has taken a deleted one's key. Such a
-//! row must not be merged with the old one, nor get its children. And a parent that comes back must
-//! not adopt the children of a newer row that has had its key meanwhile.
+//! Comparing two states cannot distinguish an updated row from a new row that has taken a deleted
+//! row's key. Such a row must not be merged with the old row, nor receive the old row's children.
+//! Likewise, a reinserted parent must not adopt the children of a newer row that had its key in the
+//! meantime.
 //!
-//! The history decides whether a key was reused. Rows are compared only for the keys that it does
-//! not clear, and in a restore from a file, which has no history.
+//! The history of later writes decides whether a key was reused. Row values are compared only for
+//! the keys that the history does not clear, and in a restore from a backup file, which has no
+//! history.
+//!
+//! `wanted` is the state being restored, `seen` is the state that the plan starts from, and `live`
+//! is the current database. In the SQL, `s` is a staged row (a copy in a temporary table) and `l`
+//! is a live row.
 
 use std::io::{self, Write};
 
@@ -25,8 +31,8 @@ use crate::compare::schema::{FileSchema, ForeignKey, KeyPart, SchemaObject, Tabl
 use crate::compare::{DiffError, Purpose, rows};
 use crate::db::dump::literal::{literal_of, quote_name};
 
-/// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
-/// lower key was reused.
+/// The number of rows with the highest keys that are compared in addition to the entry's rows. An
+/// unchanged row shows that no lower key was reused.
 const HIGHEST_ROWS_MAX: usize = 100;
 
 const CHANGED: &str = "has changed, or is a new row with a reused key";
@@ -35,9 +41,9 @@ const RETURNS: &str = "comes back, and that row may belong to a newer one with i
 const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
 
 impl TableScript<'_> {
-    /// An SQL condition that holds if `l` may be another row than `s`, which has its key in
-    /// `stage`. An unchanged row with a higher key rules that out. For a parent, it does so only if
-    /// the history shows that SQLite has chosen the keys.
+    /// Returns an SQL condition that holds if `l` may be a different row than the row `s` with the
+    /// same key in `stage`. An unchanged row with a higher key rules that out. For a parent, it
+    /// does so only if the history shows that SQLite chose the keys.
     pub(super) fn may_be_new(
         &mut self,
         stage: &StagingTable,
@@ -94,7 +100,8 @@ impl TableScript<'_> {
         Ok(test)
     }
 
-    /// Returns the expression of `ReusedKeys::write` for the staged parents, if the local past has it.
+    /// Returns the expression of `ReusedKeys::write` for the staged parents, or `None` unless the
+    /// undo log shows their reused keys.
     fn reused_parents(
         &mut self,
         stage: &StagingTable,
@@ -118,7 +125,8 @@ impl TableScript<'_> {
         Ok(Some(test))
     }
 
-    /// Records a conflict for the staged parents that pass `test`. Their `children` are to blame.
+    /// Records a conflict for the staged parents that pass `test`, and reports their `children` as
+    /// the cause.
     fn refuse_parents(
         &mut self,
         stage: &StagingTable,
@@ -139,7 +147,8 @@ impl TableScript<'_> {
 }
 
 impl RevertScript<'_> {
-    /// The parents stay. Each that gets a child back must be the row that the child had.
+    /// Checks the parents that the script does not replace: each parent that gets a child back must
+    /// be the same row that the child referred to.
     pub(super) fn refuse_new_parents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
             if self.preview.find("table", child).is_some()
@@ -157,8 +166,9 @@ impl RevertScript<'_> {
         Ok(())
     }
 
-    /// The children stay. Each whose parent comes back must be as it was, unless no newer parent
-    /// has had that key. The tables must have been written by then.
+    /// Checks the children that the script does not replace: each child whose parent is reinserted
+    /// must be unchanged, unless no newer parent has had that key. Must follow the script's changes
+    /// to the tables.
     pub(super) fn refuse_new_children(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
             let counts = self.preview.counts(&foreign_key.parent);
@@ -180,7 +190,8 @@ impl RevertScript<'_> {
     }
 
     fn may_bring_keys_back(&self, link: &ForeignKey) -> Result<bool, DiffError> {
-        // Without a filter, counting costs as much as the check that it would spare.
+        // Without a filter for the changed rows, counting costs as much as the check that it would
+        // avoid.
         if self.wanted.changed.get(&link.parent).is_none() {
             return Ok(true);
         }
@@ -188,15 +199,15 @@ impl RevertScript<'_> {
         Ok(counts.is_none_or(|counts| counts.added.rows + counts.changed.rows > 0))
     }
 
-    /// Whether all rows of a table become those of the wanted state.
+    /// Whether all rows of a table are replaced by those of the wanted state.
     fn is_restored(&self, table: &str) -> bool {
         let (is_whole, table) =
             (self.preview.purpose == Purpose::Restore, self.preview.find("table", table));
         table.is_some_and(|it| is_whole || it.old_sql.is_none() || it.new_sql.is_none())
     }
 
-    /// The foreign keys of the result with their child tables. It leaves out the parents that
-    /// `--same-rows` covers.
+    /// Returns the foreign keys that exist after the script, each with its child table. Omits the
+    /// parents that `--same-rows` covers.
     fn foreign_keys(&self) -> Result<Vec<(&str, ForeignKey)>, DiffError> {
         let mut links = Vec::new();
         for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
@@ -212,8 +223,8 @@ impl RevertScript<'_> {
         Ok(links)
     }
 
-    /// The parent's key and the columns that both states have; `None` if they cannot tell two rows
-    /// with one key apart.
+    /// Returns the parent's key and the columns that both states have, or `None` if those cannot
+    /// distinguish two rows with the same key.
     fn comparable(
         [then, now]: [&FileSchema; 2],
         foreign_key: &ForeignKey,
@@ -237,7 +248,7 @@ impl RevertScript<'_> {
     ) -> Result<(), DiffError> {
         let (old, Some(mut new)) = self.preview.pair(child)? else { return Ok(()) };
         let old = if self.seen.has(child, &foreign_key.from) { old } else { None };
-        // A row of a file may be another one than the live row with its key.
+        // A row of a backup may be a different row than the live row with the same key.
         match self.preview.purpose {
             Purpose::Restore => {}
             Purpose::Exact => new.columns.clone_from(&foreign_key.from),
@@ -345,12 +356,13 @@ impl RevertScript<'_> {
         Ok(refuse_changed_children((child, foreign_key, &shared), name, &why, out)?)
     }
 
-    /// The parent keys that come back, and that a newer row has had and lost since the entry. A row
-    /// that still has such a key conflicts by itself. `None` if the history cannot tell.
+    /// Returns the reinserted parent keys that a newer row has *borrowed*, that is, taken and
+    /// released again since the entry. A row that still has such a key causes its own conflict.
+    /// Returns `None` if the history is inconclusive.
     fn borrowed_parent_keys(&self, foreign_key: &ForeignKey) -> Option<ReusedKeys> {
         let (entry, ForeignKey { parent, to, .. }) = (self.entry?, foreign_key);
         let table = self.seen.find("table", parent).or(self.wanted.find("table", parent))?;
-        // Only the triggers that existed at the time of the entry are asked below.
+        // The check below considers only the triggers that existed at the time of the entry.
         let is_new = |trigger: &SchemaObject| {
             self.seen.find("trigger", &trigger.name).is_none_or(|old| old.sql != trigger.sql)
         };
@@ -366,7 +378,8 @@ impl RevertScript<'_> {
         Some(keys)
     }
 
-    /// The columns of the foreign key, then those that the result and the wanted state share.
+    /// Returns the columns of the foreign key, followed by the child's columns that exist both
+    /// after the script and in the wanted state.
     fn child_columns(
         &self,
         child: &str,
@@ -378,7 +391,8 @@ impl RevertScript<'_> {
         Ok([foreign_key.from.clone(), shared].concat())
     }
 
-    /// The query for the parents in the wanted state, joined with their children if it has those.
+    /// Returns the query for the parents in the wanted state, joined with their children if that
+    /// state has them.
     fn select_parents_with_children(
         &self,
         child: &str,
@@ -398,8 +412,9 @@ impl RevertScript<'_> {
     }
 }
 
-/// Records a conflict for each parent in the table `{name}_keys` that has a live child which the
-/// table `name` lacks. The children are compared in `columns`, which begin with the foreign key.
+/// Records a conflict for each parent in the table `{name}_keys` that has a live child which is
+/// missing from the table `name`. The children are compared by `columns`, which begin with the
+/// foreign key.
 fn refuse_changed_children(
     (child, foreign_key, columns): (&str, &ForeignKey, &[String]),
     name: &str,
@@ -436,7 +451,7 @@ fn conflict_message(child: &str, why: &str) -> String {
     )
 }
 
-/// Prepares the query for these columns of the parent that has a key.
+/// Prepares a query that selects `columns` from the parent with a given key.
 fn lookup<'s>(
     schema: &'s FileSchema,
     foreign_key: &ForeignKey,

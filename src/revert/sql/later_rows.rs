@@ -1,7 +1,10 @@
-//! Finds the keys that have passed to other rows, from the rows that each later entry changed.
+//! Finds the keys that have been reused by other rows, from the rows that each later entry changed.
 //!
-//! The local past shows the states between entries. Within one entry, a row that was replaced looks
-//! like one that was updated. The statements of that entry alone then decide.
+//! A revert must not confuse a new row with a deleted row that had the same key. The undo log
+//! provides the historical state between any two entries, so comparing consecutive states shows
+//! when a key was freed and taken. Within one entry, however, a replaced row looks like an updated
+//! row, and only the statements of that entry can then decide. A key is *borrowed* if a newer row
+//! took it and released it again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,30 +32,33 @@ use crate::db::state_pages::StatePages;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::memory;
 
-/// Memory for the rows of one table that came or went, which is enough for about 250,000.
+/// The memory limit for the inserted and deleted rows of one table, enough for about 250,000.
 const BYTES_MAX: usize = 16 << 20;
 
-/// What such a row takes in a map, without the values of its key.
+/// The memory that one such row takes in a map, without the values of its key.
 const ROW_BYTES: usize = 64;
 
-/// The length of [`TableHistory::losses`], which then takes 256 KB.
+/// The maximum length of [`TableHistory::losses`], which then takes 256 KB.
 const LOSSES_MAX: usize = 16_384;
 
-/// The states that are opened to look up the keys of deleted rows. Each takes about a millisecond.
+/// The maximum number of states opened to look up the keys of deleted rows. Each takes about a
+/// millisecond.
 const STATES_MAX: usize = 1000;
 
-/// What the entries after one state have done to rows. A table is read when it is asked for.
+/// What the entries in `(after, up_to]` have done to rows. Each table is read on first use.
 ///
-/// Whatever the past cannot show is `None`. The statements alone are judged then, which refuses
-/// more.
+/// Queries return `None` for anything that the undo log cannot show. The caller then relies on the
+/// statements alone, which leads to more refusals.
 #[derive(Default)]
 pub(super) struct LaterRows {
     pub(super) past: Option<LocalPast>,
     pub(super) after: u64,
     pub(super) up_to: u64,
-    /// Each begins with a restore, and ends with the one that has brought the database back.
+    /// Ranges of entries without lasting effect. Each begins with a restore of the whole database
+    /// and ends with the restore that reversed it.
     pub(super) undone: Vec<RangeInclusive<u64>>,
-    /// By name in lower case.
+    /// The tables read so far, by lower-case name. `None` if the undo log cannot show a table's
+    /// history.
     tables: RefCell<BTreeMap<String, Option<TableHistory>>>,
 }
 
@@ -65,9 +71,11 @@ struct TableHistory {
     bytes: usize,
     has_updates: bool,
     has_other_triggers: bool,
-    /// If the key is not the row id: each entry with a row id that it has freed or may have replaced.
+    /// If the key is not the row id: pairs of an entry and a row id that it freed or may have
+    /// replaced.
     losses: Vec<(u64, i64)>,
-    /// Whether a row may have come and gone unrecorded: within one entry, or beyond [`LOSSES_MAX`].
+    /// Whether a row may have been inserted and deleted unrecorded, either within one entry or
+    /// beyond [`LOSSES_MAX`].
     may_hide_rows: bool,
 }
 
@@ -78,15 +86,15 @@ struct RowFate {
     may_be_replaced: bool,
 }
 
-/// Primary keys as SQL literals, each with whether its old row is certain to have been deleted.
+/// Primary keys as SQL literals, each with whether its old row was certainly deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReusedKeys(BTreeSet<(Vec<String>, bool)>);
 
-/// By table, in lower case.
+/// The reused keys by lower-case table name.
 pub(crate) type ReusedParents = BTreeMap<String, ReusedKeys>;
 
-/// Those of `tables` and of their parents for which `--same-rows` is true between two states.
-/// Also returns the reused keys of the other parents, where they are known.
+/// Returns those of `tables` and of their parents in which no key was reused between two states, so
+/// that `--same-rows` is safe. Also returns the reused keys of the other parents, where known.
 pub(crate) fn tables_with_same_rows(
     past: &LocalPast,
     (after, up_to): (u64, u64),
@@ -120,7 +128,8 @@ pub(crate) fn tables_with_same_rows(
     Some((found, reused))
 }
 
-/// Whether an entry has changed rows of a table, whose name is in lower case.
+/// Whether an entry changed rows of `table`, whose name is in lower case. `None` if the undo log
+/// cannot show that.
 pub(super) fn has_changed(past: &LocalPast, entry: u64, table: &str) -> Option<bool> {
     let step = past.walk(entry.checked_sub(1)?, entry).ok()?.next()?.ok()?;
     let (states, pages) = ([&step.after, &step.before], BTreeSet::from_iter(step.pages?));
@@ -128,7 +137,7 @@ pub(super) fn has_changed(past: &LocalPast, entry: u64, table: &str) -> Option<b
     Some(!matches!(changed.of(table), TableRows::Only(rows) if rows.is_empty()))
 }
 
-/// The columns are quoted.
+/// Whether the quoted `columns` are exactly the primary key of `table`.
 pub(super) fn is_primary_key(schema: &FileSchema, table: &str, columns: &[String]) -> bool {
     schema
         .columns(table, "pk")
@@ -140,9 +149,8 @@ fn literals(row: &rusqlite::Row<'_>) -> rusqlite::Result<Vec<String>> {
     Ok(values(row).into_iter().map(literal_of).collect())
 }
 
-/// Whether one entry may have given a key to a row, used it, and taken it away again. That needs
-/// several statements or a trigger.
-/// `has_feeders` says whether any trigger writes to the table.
+/// Whether one entry may have given a key to a row, used it, and released it again, which requires
+/// several statements or a trigger. `has_feeders` is true if any trigger writes to the table.
 fn may_borrow_key(
     changes: &[LoggedStatement],
     schema: &FileSchema,
@@ -165,7 +173,8 @@ pub(super) fn open_state(pages: Arc<dyn StatePages>) -> Option<FileSchema> {
 }
 
 impl LaterRows {
-    /// Whether no key of the state `then` was reused. Without a key, no row may have been updated.
+    /// Whether no key of the state `then` was reused. In a table without a key, no row may have
+    /// been updated.
     pub(super) fn has_same_rows(&self, then: &FileSchema, name: &str) -> bool {
         let answer = self.ask(then, name, |table, history| {
             if table.key.is_empty() {
@@ -176,7 +185,8 @@ impl LaterRows {
         answer == Some(true)
     }
 
-    /// The reused keys among the rows `s` of the state `then` that pass an SQL `filter`.
+    /// Returns the reused keys among the rows `s` of the state `then` that pass the SQL condition
+    /// `filter`.
     pub(super) fn reused_keys(
         &self,
         then: &FileSchema,
@@ -184,7 +194,7 @@ impl LaterRows {
         filter: &str,
     ) -> Option<ReusedKeys> {
         self.ask(then, name, |table, history| {
-            // The caller judges values by the triggers that it knows.
+            // The caller evaluates values using only the triggers that it knows.
             if table.key.is_empty() || history.has_other_triggers {
                 return None;
             }
@@ -192,8 +202,8 @@ impl LaterRows {
         })
     }
 
-    /// The keys that a newer row has had and lost again, among those that the state `then` lacks
-    /// and the state attached to it as `other` has.
+    /// Returns the borrowed keys among those that are missing from the state `then` but present in
+    /// the state attached to it as `other`.
     pub(super) fn borrowed_keys(&self, then: &FileSchema, name: &str) -> Option<ReusedKeys> {
         self.ask(then, name, |table, history| {
             if table.key.is_empty() || history.has_other_triggers || history.may_hide_rows {
@@ -215,7 +225,8 @@ impl LaterRows {
         })
     }
 
-    /// The values of `key` that newer rows have lost, or may have lost, as SQL literals.
+    /// Returns the values of `key` that newer rows have released, or may have released, as SQL
+    /// literals.
     fn lost_keys(
         &self,
         table: &TableInfo<'_>,
@@ -233,7 +244,7 @@ impl LaterRows {
                 RowKey::Primary(literals) => keys.insert(literals.clone()),
             };
         }
-        // A row id does not show the key, but the state before the entry does.
+        // A row id does not show the key, so it is looked up in the state before the entry.
         let is_newer = |(_, id): &&(u64, i64)| {
             history.rows.get(&RowKey::Rowid(*id)).is_some_and(|fate| fate.is_taken)
         };
@@ -249,7 +260,8 @@ impl LaterRows {
         Some(keys)
     }
 
-    /// Reads the entries that are new since the last question about this table.
+    /// Calls `answer` with the table's history, after reading any entries that are new since the
+    /// last call for this table.
     fn ask<T>(
         &self,
         then: &FileSchema,
@@ -282,7 +294,8 @@ impl LaterRows {
         let id = table.rowid.unwrap_or(&table.key[0].column);
         let by_id = format!("{select} s.{id}=? AND {filter}");
         let mut by_id = table.connection.prepare(&by_id).ok()?;
-        // Unless the key is the row id, a row that came and went may have had any key.
+        // Unless the key is the row id, a row that was inserted and deleted again may have had any
+        // key.
         let has_passing = history.rows.values().any(|fate| fate.is_taken && fate.is_freed);
         let mut reused = ReusedKeys::default();
         for (row, fate) in &history.rows {
@@ -340,13 +353,13 @@ impl TableHistory {
             let TableRows::Only(rows) = changed.of(name) else {
                 match effect() {
                     EntryEffect::AddsColumns => continue,
-                    // The entry that takes a freed row id shows the reuse.
+                    // Any reuse becomes visible in the later entry that takes the freed row id.
                     EntryEffect::AddsNoRow if table.is_numbered && !key.is_empty() => continue,
                     _ => return None,
                 }
             };
             let has_updates = rows.iter().any(|row| matches!(row.presence, Presence::Both));
-            // Triggers and foreign keys delete rows that the statement does not count.
+            // Triggers and foreign key actions delete rows that the statement does not count.
             let counts_all = !has_feeders
                 && !changed.is_schema_changed
                 && schema.find("table", name).is_some_and(|table| !table.has_word("cascade"));
@@ -384,7 +397,8 @@ impl TableHistory {
         Some(())
     }
 
-    /// Such a revert replaces only the rows that the reverted entries have replaced.
+    /// Whether `changes` is a complete revert of entries after `self.after`. Such a revert replaces
+    /// only the rows that those entries had replaced.
     fn is_revert_within(&self, changes: &[LoggedStatement]) -> bool {
         let [script] = changes else { return false };
         let reverted = RevertTarget::reverted_by(script);
@@ -405,7 +419,7 @@ impl TableHistory {
     }
 }
 
-/// The most that the statements of one entry can have done to the rows of a table.
+/// An upper bound on what the statements of one entry can have done to the rows of a table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum EntryEffect {
     AddsColumns,
@@ -445,8 +459,9 @@ impl ReusedKeys {
         self.0.is_empty()
     }
 
-    /// Writes them into the new table `name`. Returns an expression for the row with this `key`:
-    /// 1 if it was deleted, 0 if it may have been replaced, and NULL if it is the same row.
+    /// Writes the keys into the new temporary table `name`. Returns an SQL expression for the row
+    /// with `key`: 1 if it was deleted, 0 if it may have been replaced, and NULL if it is the same
+    /// row.
     pub(super) fn write(
         &self,
         name: &str,

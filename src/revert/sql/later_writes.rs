@@ -1,7 +1,10 @@
-//! What the statements since an entry may have done, as far as two states cannot show it.
+//! Summarises what the statements since a reverted entry may have done that comparing states cannot
+//! show.
 //!
-//! States can look alike although a name has passed to another column, or a key to another row. Nor
-//! do they show whether a number was added to, or set.
+//! Two states can look alike although a name now refers to another column, or a key to another row.
+//! Nor do they show whether a number was incremented or overwritten. `LaterWrites` therefore parses
+//! the later statements from the history, and answers such questions conservatively for the code
+//! that generates the revert script.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,32 +17,32 @@ use crate::db::dump::literal::quote_name;
 use crate::db::history::LoggedStatement;
 use crate::db::lexer::{self, Token};
 
-/// No quoted column has this name.
+/// Stands for all columns except the first in `TableWrites`. No quoted column has this name.
 const ALL_BUT_FIRST: &str = "-";
 
-/// The statements since an entry. All names are in lower case.
+/// A summary of the statements since an entry. All names are in lower case.
 #[derive(Default)]
 pub(super) struct LaterWrites {
-    /// The statements that took a name away, the newest first.
+    /// The statements that renamed or dropped a column, or renamed a table, newest first.
     alters: Vec<AlterTable>,
-    /// The later entries that were taken back, so that their statements do not count.
+    /// The later entries that were themselves reverted, so that their statements do not count.
     reverted: Vec<RevertTarget>,
-    /// Those that were taken back only in part.
+    /// The other entries that were reverted, but whose effects may remain in part.
     partly_reverted: Vec<RevertTarget>,
     /// The triggers that were dropped.
     dropped: BTreeSet<String>,
-    /// Whether the statements were read, and the history shows all of each.
+    /// Whether the statements have been read, and the history has the full text of each.
     pub(super) is_whole: bool,
-    /// Whether another entry was reverted. That moves rows, and keeps sums right.
+    /// Whether another entry was reverted. A revert moves rows, but keeps sums correct.
     has_revert: bool,
-    /// Whether the entry itself is taken back.
+    /// Whether the entry itself has already been reverted.
     pub(super) is_reverted: bool,
-    /// The entry of that revert, if it has written a file of conflicts.
+    /// The entry of that revert, if it wrote a conflicts file.
     pub(super) reverted_with_file: Option<u64>,
     /// An earlier entry that was reverted while some of its rows were deleted.
     pub(super) earlier_revert: Option<RevertTarget>,
     writes: BTreeMap<String, TableWrites>,
-    /// The tables in which the local past shows that no row of the entry was replaced.
+    /// The tables in which the undo log shows that no row of the entry was replaced.
     pub(super) spared: BTreeSet<String>,
 }
 
@@ -48,29 +51,31 @@ pub(super) struct LaterWrites {
 struct TableWrites {
     removes: bool,
     adds: bool,
-    /// The quoted columns to which an INSERT has given values. An empty name stands for all.
+    /// The quoted columns to which an INSERT has given values. An empty name stands for all
+    /// columns.
     given: BTreeSet<String>,
-    /// The same, without a first column that got only NULL. If the INSERT lists no columns,
-    /// [`ALL_BUT_FIRST`] then stands for them.
+    /// Like `given`, but without a first column that only got NULL. If that INSERT lists no
+    /// columns, [`ALL_BUT_FIRST`] stands for the others.
     named: BTreeSet<String>,
     /// How each quoted column was set.
     sets: BTreeMap<String, BTreeSet<Formula>>,
-    /// For each quoted column that was set from the clock, the quoted names that those values read.
+    /// For each quoted column that was set from the clock, the quoted names that those expressions
+    /// read.
     clock_inputs: BTreeMap<String, BTreeSet<String>>,
-    /// The table was dropped or renamed, or rows have replaced others.
+    /// Whether the table was dropped or renamed, or rows have replaced other rows.
     is_replaced: bool,
 }
 
-/// Which keys of a table may belong to other rows now.
+/// Which keys of a table may now belong to other rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyReuse {
     None,
-    /// SQLite has chosen the new keys, so a higher one that is unchanged rules out reuse below it.
+    /// SQLite chose the new keys, so an unchanged row rules out the reuse of any lower key.
     Highest,
     Any,
 }
 
-/// An ALTER TABLE that takes a name away.
+/// An ALTER TABLE that renames a table, or renames or drops a column.
 pub(super) struct AlterTable {
     pub(super) table: String,
     /// `None` if the table itself is renamed.
@@ -79,8 +84,8 @@ pub(super) struct AlterTable {
     pub(super) to: Option<String>,
 }
 
-/// The statements behind the cut of a long request, if the entry's summary shows that they have
-/// only written rows. Their values, their order and their number are unknown.
+/// Returns the statements that were truncated from a long request in the log, if the entry's
+/// summary shows that they only wrote rows. Their values, order and number are unknown.
 pub(super) fn summarized(change: &LoggedStatement) -> Option<Vec<LoggedStatement>> {
     let statement = |sql: &String| {
         let class = StatementClass::of(sql);
@@ -97,7 +102,7 @@ pub(super) fn summarized(change: &LoggedStatement) -> Option<Vec<LoggedStatement
 }
 
 impl KeyReuse {
-    /// Whether no key of this table can have passed to another row.
+    /// Whether no key of `table` can have been reused by another row.
     pub(super) fn spares(self, table: &SchemaObject) -> bool {
         match self {
             Self::None => true,
@@ -161,17 +166,18 @@ impl TableWrites {
 }
 
 impl LaterWrites {
-    /// The statements of one entry alone, the oldest first.
+    /// Summarises the statements of a single entry, given oldest first.
     pub(super) fn of_entry(changes: &[LoggedStatement]) -> Self {
         let mut own = Self { is_whole: true, ..Self::default() };
-        // Any revert among them then counts as one that has moved rows.
+        // With a target beyond all entries, any revert among the statements counts as having moved
+        // rows.
         let none = RevertTarget::entry(u64::MAX, None);
         changes.iter().rev().for_each(|change| own.note(none, change));
         own
     }
 
-    /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
-    /// come first.
+    /// Adds a statement that came after `target`, as listed in the history. Statements must be
+    /// added newest first.
     pub(super) fn note(&mut self, own: RevertTarget, change: &LoggedStatement) {
         if self.is_undone(change) || !change.may_have_changed() {
             return;
@@ -187,7 +193,8 @@ impl LaterWrites {
                         .own_comment()
                         .is_some_and(|comment| comment.contains(RevertTarget::WITH_FILE))
                 {
-                    // Its file would not have the rows that are wrong again.
+                    // If that revert was itself reverted, its file would not have the rows that are
+                    // wrong again.
                     let is_intact = |entry: &u64| {
                         !self.partly_reverted.iter().any(|it| it.entries().contains(entry))
                     };
@@ -220,7 +227,7 @@ impl LaterWrites {
         self.writes.contains_key(table)
     }
 
-    /// Whether no statement and no trigger has written to a table. A foreign key may have.
+    /// Whether no statement or trigger has written to a table. A foreign key action still may have.
     pub(super) fn spares(&self, table: &str, schema: &FileSchema) -> bool {
         let table = table.to_ascii_lowercase();
         self.is_whole
@@ -251,7 +258,7 @@ impl LaterWrites {
                 replaced.extend(name_of(name));
             }
         }
-        // Nothing shows what a trigger has done that came and went.
+        // It is unknown what a trigger did if it was created and dropped again.
         let head = tokens.iter().take_while(|token| !token.is_word("ON"));
         if tokens.first().is_some_and(|it| it.is_word("create"))
             && head.clone().any(|it| it.is_word("trigger"))
@@ -263,7 +270,8 @@ impl LaterWrites {
         }
     }
 
-    /// How statements have set a quoted column, and whether it has got its values only so.
+    /// Returns the kinds of expression with which statements have set a quoted column, and whether
+    /// those are the only source of its values.
     pub(super) fn formulas(
         &self,
         table: &str,
@@ -276,14 +284,14 @@ impl LaterWrites {
         let is_put_back =
             writes.removes && writes.gives(key.iter().map(|it| it.to_ascii_lowercase()));
         if self.spared.contains(&table.to_ascii_lowercase()) {
-            // A REPLACE may have set a row to the values that it had.
+            // A REPLACE may have set a row to the values that it already had.
             formulas.extend(writes.is_replaced.then_some(Formula::Input));
             return (formulas, true);
         }
         (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
     }
 
-    /// The quoted names that statements have read while they set a quoted column from the clock.
+    /// Returns the quoted names that statements read while setting a quoted column from the clock.
     pub(super) fn clock_inputs(&self, table: &str, column: &str) -> impl Iterator<Item = &String> {
         let writes = self.writes.get(&table.to_ascii_lowercase());
         let inputs =
@@ -291,7 +299,8 @@ impl LaterWrites {
         inputs.into_iter().flatten()
     }
 
-    /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
+    /// Returns which values of `key`, quoted columns of `table`, may have been reused. Any trigger
+    /// in `schemas` is assumed to have fired.
     pub(super) fn reuse(
         &self,
         table: &SchemaObject,
@@ -326,7 +335,7 @@ impl LaterWrites {
         }
     }
 
-    /// Whether a row may have left its primary key in another way than by being deleted.
+    /// Whether a row may have lost its primary key other than by being deleted.
     pub(super) fn may_move_rows(&self, schema: &FileSchema, table: &str) -> rusqlite::Result<bool> {
         let writes = self.writes.get(table).cloned().unwrap_or_default();
         let mut set = self.set_by_foreign_keys(schema, table)?;
@@ -337,8 +346,8 @@ impl LaterWrites {
         Ok(!self.is_whole || writes.is_replaced || is_key_set)
     }
 
-    /// Whether a row may have an id that SQLite has not chosen. `id` is quoted, and `is_first`
-    /// says whether it is the table's first column.
+    /// Whether a row may have an id that SQLite did not choose. `id` is quoted, and `is_first` is
+    /// true if it is the table's first column.
     pub(super) fn may_name_id(
         &self,
         table: &str,
@@ -356,7 +365,7 @@ impl LaterWrites {
             || names.any(|name| writes.named.contains(name) || writes.sets.contains_key(name))
     }
 
-    /// The quoted columns of `table` that an action of a foreign key may have set.
+    /// Returns the quoted columns of `table` that a foreign key action may have set.
     pub(super) fn set_by_foreign_keys(
         &self,
         schema: &FileSchema,
@@ -371,7 +380,7 @@ impl LaterWrites {
                 link?;
             let mut key = schema.columns(&parent, "pk")?;
             key.extend(to.as_deref().map(quote_name));
-            // The parent's key may itself follow another one.
+            // The parent's key may itself be a foreign key.
             let mut own = schema.foreign_keys(&parent)?.into_iter().flat_map(|link| link.from);
             let follows = own.any(|from| key.iter().any(|it| it.eq_ignore_ascii_case(&from)));
             let may_move = |parent| self.reuse(parent, &key, &[schema]) == KeyReuse::Any;
@@ -382,7 +391,8 @@ impl LaterWrites {
         Ok(columns)
     }
 
-    /// Says which name of the live table `now` has passed to another table or column.
+    /// Returns a message if the name of the live table `now`, or of one of its columns, has been
+    /// reused for another table or column.
     pub(super) fn reused_name(
         &self,
         now: &SchemaObject,

@@ -1,10 +1,14 @@
-//! Merges by column the rows that the entry changed, and that were changed again since.
+//! Merges, column by column, the rows that the reverted entry changed and that were changed again
+//! since.
 //!
-//! The table needs a key. A row whose key may have been reused conflicts, unless the user says that
-//! it is the same row.
+//! A revert resets only the columns that the entry changed. For example, if the entry changed `n`
+//! from 10 to 100 and a later write subtracted 1, the merged value is 9. The table must have a key.
+//! A row whose key may have been reused conflicts, unless the user confirms that it is the same
+//! row.
 //!
-//! It rewrites the two staging tables, as if the later change had come before the entry. In the
-//! SQL, `s` is the row after the entry, `g` is the row before it, and `l` is the live row.
+//! The merge rewrites the two temporary staging tables, `made` (the rows after the entry) and
+//! `gone` (the rows before it), as if the later change had come before the entry. In the SQL, `s`
+//! is the row after the entry, `g` is the row before it, and `l` is the live row.
 
 use std::io;
 
@@ -35,13 +39,13 @@ const CORRECT: &str = "--keep-computed keeps the present value for you to correc
 const HIDDEN: &str = "the entry left NULL or a huge number, which hides what later statements \
     have added; --keep-computed reverts all the same, and you must add that again";
 
-/// A real number above this has lost digits of the small ones that were added to it.
+/// A floating-point number above this has lost digits of the small numbers that were added to it.
 const PRECISE_MAX: f64 = 1e7;
 
-/// A column of the rows after the entry, with its three values.
+/// A column of the rows after the entry, with SQL expressions for its three values.
 struct MergeColumn<'c> {
     name: &'c String,
-    /// The value before the entry. `None` if the entry has added the column.
+    /// The value before the entry. `None` if the entry added the column.
     old: Option<String>,
     /// The value that the entry left.
     new: String,
@@ -49,17 +53,18 @@ struct MergeColumn<'c> {
     now: String,
 }
 
-/// The rows that both staging tables have, and that are no longer as the entry left them.
+/// The rows that are in both staging tables, and that have changed since the entry.
 struct MergeRows<'p> {
     name: String,
-    /// The rest of a query for `s` and `g`, and one that also has `l`.
+    /// The FROM clause that selects these rows as `s` and `g`.
     rows: String,
+    /// Like `rows`, but also joined with `l`.
     live: String,
-    /// Like `rows`, but also with the rows that have not changed since the entry.
+    /// Like `rows`, but including the rows that have not changed since the entry.
     all: String,
     columns: Vec<MergeColumn<'p>>,
     made: &'p StagingTable,
-    /// Why a row cannot be left as it is, or NULL.
+    /// An SQL expression for the reason why a row cannot be skipped, or NULL.
     blocker: String,
 }
 
@@ -68,13 +73,14 @@ impl MergeColumn<'_> {
         differs(&self.new, other)
     }
 
-    /// The live value if it was changed again, or else the old one.
+    /// Returns an expression for the live value if it was changed again, and for the old value
+    /// otherwise.
     fn latest(&self) -> String {
         let old = self.old.as_deref().unwrap_or("NULL");
         format!("iif({},{},{old})", self.differs(&self.now), self.now)
     }
 
-    /// An SQL condition that holds if the entry has changed it.
+    /// Returns an SQL condition that holds if the entry changed this column.
     fn was_changed(&self) -> String {
         self.old.as_ref().map_or("1".to_owned(), |old| self.differs(old))
     }
@@ -85,7 +91,7 @@ impl MergeColumn<'_> {
 }
 
 impl<'p> MergeRows<'p> {
-    /// An SQL condition that holds if one of the columns that pass `filter` passes `test`.
+    /// Returns an SQL condition that holds if any column selected by `filter` passes `test`.
     fn any(
         &self,
         filter: impl Fn(&MergeColumn<'_>) -> bool,
@@ -97,28 +103,29 @@ impl<'p> MergeRows<'p> {
 }
 
 impl TableScript<'_> {
-    /// Merges later changes into the staging tables, which must have the same key columns. If the
-    /// entry has redefined the table, their other columns differ.
+    /// Merges later changes into the staging tables, which must have the same key columns. Their
+    /// other columns differ if the entry redefined the table.
     pub(super) fn merge(
         &mut self,
         made: &StagingTable,
         gone: &StagingTable,
     ) -> Result<(), DiffError> {
         let (script, indexes) = (self.script, self.script.indexes_around(self.table));
-        // An index merges like its table only if it copies the columns one by one.
+        // A full-text index can be merged like its table only if it copies the columns unmodified.
         if !indexes.iter().all(|index| script.is_fed_plainly(index)) {
             return Ok(());
         }
         let (pairs, is_anew) =
             (self.pair(made, gone)?, script.preview.replaces("table", self.table));
         let deleted = format!("{} WHERE NOT {}", pairs.rows, exists(made, "1"));
-        // The entry has changed only the definition of such a row.
+        // For such a row, the entry changed only the table's definition.
         let is_intact =
             format!("NOT {}", pairs.any(|it| it.old.is_some(), MergeColumn::was_changed));
         self.skip(&pairs, &format!("{deleted} AND {is_intact}"))?;
         let lost = format!("{deleted} AND NOT {is_intact}");
         self.conflict(&pairs, "it has been deleted", &lost, true)?;
-        // A row that stays in the table must stay in the index too, which may see no conflict.
+        // A row skipped in the table would have to be skipped in the full-text index too, where it
+        // may not conflict.
         let can_skip = indexes.is_empty() && !is_anew;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
         if !script.options.trusts(self.table) && !is_index {
@@ -166,7 +173,7 @@ impl TableScript<'_> {
         Ok(())
     }
 
-    /// Records a conflict for each row that may be a new one with a reused key.
+    /// Records a conflict for each row that may be a new row with a reused key.
     fn refuse_new_rows(&mut self, pairs: &MergeRows<'_>, can_skip: bool) -> Result<(), DiffError> {
         let (made, table) = (pairs.made, self.table.to_ascii_lowercase());
         let may_be_new = self.may_be_new(made, false)?;
@@ -226,7 +233,8 @@ impl TableScript<'_> {
         Ok(value)
     }
 
-    /// Returns an expression for the [`Origin`] of a row. `twice` holds if it was changed again.
+    /// Returns an expression for the [`Origin`] of a row's value. `twice` holds if the value was
+    /// changed again.
     fn origin(
         &mut self,
         pairs: &MergeRows<'_>,
@@ -242,7 +250,7 @@ impl TableScript<'_> {
         };
         let MergeRows { name, all, made: StagingTable { shape, .. }, .. } = pairs;
         let origin = rows.write(&shape.key_of(&staged("g.", shape.columns.len())), self.out)?;
-        // An addition may have brought a value that was set back to the one that the entry left.
+        // An addition may have turned an overwritten value back into the value that the entry left.
         writeln!(
             self.out,
             "INSERT INTO {name} SELECT s.rowid,g.rowid,0 FROM {all}
@@ -252,8 +260,8 @@ impl TableScript<'_> {
         Ok(origin)
     }
 
-    /// Returns the old value plus what was added since. Records a conflict for each row that passes
-    /// `test` and has no such sum.
+    /// Returns an expression for the old value plus the later additions. Records a conflict for
+    /// each row that passes `test` and for which that sum cannot be computed exactly.
     fn add(
         &mut self,
         pairs: &MergeRows<'_>,
@@ -283,12 +291,13 @@ impl TableScript<'_> {
         Ok(format!("iif({twice} AND {is_exact},{sum},{})", column.latest()))
     }
 
-    /// The statement of a trigger that maintains the column.
+    /// Returns the trigger statement that maintains the column, if any.
     fn keeper_of(&self, column: &MergeColumn<'_>) -> Option<&DerivedColumn<'_>> {
         self.script.derived_columns.iter().find(|it| it.maintains(self.table, column.name))
     }
 
-    /// Records a conflict for each row that passes `test`, and in which no addition shows.
+    /// Records a conflict for each row that passes `test` and in which the entry left NULL or a
+    /// huge number, which hides later additions.
     fn refuse_hidden_sums(
         &mut self,
         pairs: &MergeRows<'_>,
@@ -305,8 +314,9 @@ impl TableScript<'_> {
         self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)
     }
 
-    /// Records a conflict for each row that passes `test`, because its value may be wrong. The
-    /// options that other rows call for must not let it pass unseen.
+    /// Records a conflict for each row that passes `test`, because its value may be wrong. Only
+    /// `--keep-computed` overrides this, so that options needed for other rows cannot let it pass
+    /// unnoticed.
     fn refuse_wrong(
         &mut self,
         pairs: &MergeRows<'_>,
@@ -344,7 +354,8 @@ impl TableScript<'_> {
             let parts = values.iter().zip(&shape.key).map(|(it, part)| it.clone() + &part.collate);
             parts.collect::<Vec<_>>().join(",")
         };
-        // A write to a newer column has set the time too, even within the second of the entry.
+        // A write to a column added since the entry has also set the timestamp, even if it came
+        // within the same second.
         let mut stamps = self.script.derived_columns.iter().filter(|it| it.is_update_timestamp());
         let has_stamp = stamps.any(|it| it.target.eq_ignore_ascii_case(self.table));
         let is_touched = if has_stamp { self.has_values_outside(shape)? } else { "0".to_owned() };
@@ -388,7 +399,7 @@ impl TableScript<'_> {
         Ok(pairs)
     }
 
-    /// Records a conflict for each of `rows`, unless the user has chosen to leave such a row.
+    /// Records a conflict for each of `rows`, unless the user has chosen to skip such rows.
     fn conflict(
         &mut self,
         pairs: &MergeRows<'_>,

@@ -1,53 +1,58 @@
-//! Writes the SQL script that reverts one log entry, or that restores some tables from a backup.
+//! Generates the SQL script that reverts log entries, or that restores some tables from a backup.
 //!
-//! It knows three states. It applies the difference from `seen` to `wanted` to the `live` database.
+//! Both operations involve three states of the database. The script applies the difference from the
+//! `seen` state to the `wanted` state to the `live` database. That difference is called the
+//! *preview*, because the user sees it first. "The entry" means the reverted entry, request or
+//! range of entries, and "the file" means the backup that a restore reads.
 //!
 //! | | wanted | seen |
 //! |---|---|---|
 //! | a revert | the state before the entry | the state after it |
-//! | a restore | the named tables of the file | the copy that the preview has compared |
+//! | a restore | the selected tables of the file | the copy of the live database in the preview |
 //!
-//! Others write all the time, so the script itself compares the rows, inside its transaction. It
-//! collects every conflict in a temporary table, and then fails with that list. A dry run runs the
-//! same script on a copy. Only a revert merges later changes of a row.
+//! Other clients write concurrently, so the script itself compares the rows, inside its
+//! transaction. It collects every conflict in a temporary table, and then fails with that list. A
+//! dry run (or rehearsal) runs the same script on a copy. Only a revert merges later changes to a
+//! row.
 //!
-//! The wanted state already holds the effects of triggers and cascades, so neither may run. Only
-//! the statements that keep a full-text index or a sum may be needed.
+//! The wanted state already includes the effects of triggers and cascades, so neither may run
+//! during the script. The only exceptions are trigger statements that maintain a full-text index or
+//! a sum.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `plan` | the entry point, and the dry run |
-//! | `target` | which entries or which request a revert takes back |
-//! | `entry` | what an entry changed, and whether the live schema still fits |
-//! | `shared_entry` | the states around one request of a shared entry |
-//! | `reverted_entry` | what is known of the writes since, and what the script assumes |
+//! | `target` | identifies the entries or the request to revert |
+//! | `entry` | finds what an entry changed, and checks that the live schema still matches |
+//! | `shared_entry` | builds the states around one request of an entry that has several |
+//! | `reverted_entry` | what is known about the later writes, and what the script assumes |
 //! | `later_writes` | what the statements since an entry may have done |
-//! | `later_rows` | which keys those entries have really given to other rows |
-//! | `counted_deletes` | rules that out within one entry, by its row counts |
-//! | `hidden` | the later writes that changed nothing because of the entry |
-//! | `restore_tables` | which definitions a restore keeps, and what identifies a row |
-//! | `restore_derived` | how a restore keeps indexes and sums correct |
-//! | `restore_sums` | checks that the lost rows have fired the triggers of a sum |
-//! | `restore_rows` | the statements that restore one table |
+//! | `later_rows` | which keys the later entries have actually reused |
+//! | `counted_deletes` | rules out key reuse within one entry by its row counts |
+//! | `hidden` | finds later writes that changed nothing because of the entry |
+//! | `restore_tables` | decides which definitions a restore keeps, and how rows are matched |
+//! | `restore_derived` | keeps indexes and sums correct in a restore |
+//! | `restore_sums` | checks that the lost rows fired the triggers that maintain a sum |
+//! | `restore_rows` | generates the statements that restore one table |
 //! | `script` | puts the statements in order |
 //! | `staging` | copies rows of a state into a temporary table |
-//! | `rows` | compares those rows with the live ones, and removes or inserts them |
-//! | `bulk` | updates in place and rebuilds indexes, for large mistakes |
-//! | `merge` | merges by column the rows that were changed again |
-//! | `ended_rows` | the rows that would not exist without the entry, and were deleted or edited |
-//! | `recount` | counts the rows that really change |
-//! | `derived` | the columns that triggers maintain |
-//! | `indexes` | keeps full-text indexes right |
-//! | `key_reuse` | notices a row or a parent whose key may have been reused |
-//! | `taken_ids`, `renumbering` | finds the newer rows with reused ids; gives them free ones |
-//! | `id_origins` | when those rows got their ids, and whether a statement named them |
-//! | `guards` | checks foreign keys; finds the views and triggers that the script breaks |
-//! | `orphan_scope` | the only rows whose foreign keys need that check |
-//! | `rules` | checks what triggers forbid with RAISE |
-//! | `suspects` | the changed rows behind the conflicts |
-//! | `doubts` | leaves those rows as they are, and writes them to a file |
-//! | `remedy` | what helps if that would leave all rows |
-//! | `error` | why nothing is changed |
+//! | `rows` | compares staged rows with live rows, and deletes or inserts them |
+//! | `bulk` | updates in place and rebuilds indexes, for large reverts |
+//! | `merge` | merges rows that were changed again, column by column |
+//! | `ended_rows` | rows that would not exist without the entry, and were deleted or edited |
+//! | `recount` | counts the rows that actually change |
+//! | `derived` | handles the columns that triggers maintain |
+//! | `indexes` | keeps full-text indexes consistent |
+//! | `key_reuse` | detects a row or a parent whose key may have been reused |
+//! | `taken_ids`, `renumbering` | find the newer rows with reused ids, and give them free ids |
+//! | `id_origins` | when those rows got their ids, and whether a statement specified them |
+//! | `guards` | checks foreign keys, and finds views and triggers that the script breaks |
+//! | `orphan_scope` | limits the foreign key check to the rows that need it |
+//! | `rules` | checks the constraints that triggers enforce with RAISE |
+//! | `suspects` | records which changed rows cause the conflicts |
+//! | `conflicts` | excludes those rows from the plan, and writes them to a file |
+//! | `remedy` | finds advice when all rows would be excluded |
+//! | `error` | the reasons for a refusal |
 
 mod bulk;
 mod counted_deletes;

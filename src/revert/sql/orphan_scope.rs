@@ -1,6 +1,9 @@
-//! Finds the only rows that a revert can leave without a parent, so that no table is scanned.
+//! Limits the foreign key check of a revert to the rows that can lose their parent, so that no
+//! table is scanned.
 //!
-//! Those are the children that it writes, and the children of the parents that it removes.
+//! Those rows are the children that the revert writes, and the children of the parents that it
+//! removes. `guards` adds the resulting filters to its queries, and checks the whole table if no
+//! filter can be built.
 
 use rusqlite::types::ValueRef;
 
@@ -9,7 +12,8 @@ use crate::compare::schema::{FileSchema, ForeignKey, TableInfo};
 use crate::compare::{Comparison, Counts, DiffError, rows};
 use crate::db::dump::literal::{literal_of, quote_name};
 
-/// The script has each list of keys twice for each foreign key. Compiled, this takes about 1 MB.
+/// The size limit for a list of keys, which the script contains twice for each foreign key.
+/// Compiled, this much takes about 1 MB.
 const LIST_BYTES_MAX: usize = 16 << 10;
 
 /// The affinities between which a comparison converts (SQLite: datatype3.html, section 3.1).
@@ -20,7 +24,8 @@ enum AffinityClass {
     Blob,
 }
 
-/// Returns filters that together select those rows of `child`. `None` if any row may be one.
+/// Returns filters that together select the rows of `child` that may lose their parent, or `None`
+/// if any row may.
 pub(super) fn find(
     preview: &Comparison,
     live: &FileSchema,
@@ -38,7 +43,8 @@ pub(super) fn find(
     Ok(both.into_iter().collect())
 }
 
-/// How the rows of a table differ in these columns. `None` if one is generated or missing.
+/// Counts the rows of a table that differ in `columns`. Returns `None` if a column is generated or
+/// missing.
 pub(super) fn count_stored(
     preview: &Comparison,
     table: &str,
@@ -77,8 +83,8 @@ fn children_of_removed(
         return Ok(Some(RowFilter::default()));
     }
     let (Some(mut seen), Some(wanted)) = preview.pair(&link.parent)? else { return Ok(None) };
-    // A merged row may lose values that only the live database has. So may one that counts as
-    // removed and added, because its key has other bytes.
+    // A merged row may lose values that only the live database has. The same applies to a row that
+    // counts as removed and added because the bytes of its key differ.
     let is_in_key = |it: &String| seen.key.iter().any(|part| part.column.eq_ignore_ascii_case(it));
     if counts.changed.rows > 0 || counts.added.rows > 0 && !to.iter().all(is_in_key) {
         return Ok(None);
@@ -99,7 +105,8 @@ fn children_of_removed(
     Ok(own_values(&seen, &wanted, &to)?.map(|rows| RowFilter::new(&columns, &rows)))
 }
 
-/// The literals of `list` for each row that `other` does not have as it is, unless they are many.
+/// Returns the values of `list` as literals for each row of `table` that is missing or different in
+/// `other`, or `None` if there are too many.
 fn own_values(
     table: &TableInfo<'_>,
     other: &TableInfo<'_>,
@@ -117,7 +124,7 @@ fn own_values(
     Ok((bytes <= LIST_BYTES_MAX).then_some(all))
 }
 
-/// The affinity and the quoted collation of a quoted column.
+/// Returns the affinity and the quoted collation of a quoted column.
 fn comparison_of(
     schema: &FileSchema,
     table: &str,

@@ -1,4 +1,10 @@
-//! The entry point of a revert or a restore of tables: writes the script and dry-runs it.
+//! The plan of a revert or of a restore of tables, which writes the SQL script and dry-runs it.
+//!
+//! A plan holds the difference between two states: the *seen* state that it starts from, and the
+//! *wanted* state that it aims for. For a revert these are the states after and before the reverted
+//! entry (see `entry`). For a restore they are a copy of the live database and the backup (see
+//! `restore_tables`). The caller dry-runs the script on a copy of the live database, and then
+//! applies the same script to the cluster.
 
 use std::cell::Cell;
 use std::io::{self, BufWriter, Read as _, Write};
@@ -17,26 +23,26 @@ use crate::db::fault::FaultKind;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::storage::checked_file::CheckedFile;
 
-/// The script is written in pieces of this size, which hold its longest usual statements.
+/// The buffer size for writing the script, which is enough for its longest usual statements.
 const WRITE_BYTES: usize = 128 << 10;
 
 /// A planned revert of an entry, or a planned restore of tables from a file.
 pub(crate) struct RevertPlan {
-    /// The differences from the seen state to the wanted one. So its `old` is the state after the
-    /// entry, and its `new` the one before.
+    /// The differences from the seen state to the wanted state. Its `old` is therefore the state
+    /// after the entry, and its `new` the state before.
     pub(crate) preview: Comparison,
     pub(super) options: RevertOptions,
     /// `None` for a restore.
     pub(super) entry: Option<RevertedEntry>,
-    /// Keeps the checksums of the last script, for whoever applies it.
+    /// Keeps the checksums of the last script available to the code that applies it.
     pub(super) script: Cell<Option<CheckedFile>>,
     /// The wanted and the seen state.
     pub(super) states: [PathBuf; 2],
-    /// The tables that a restore was asked for.
+    /// The tables that the user selected for a restore.
     pub(super) tables: Vec<String>,
     /// The table and the lowest key, if a restore is refused because keys may have been reused.
     pub(super) reused_from: Option<(String, String)>,
-    /// What the last dry run has found, if its script has run.
+    /// The rows that the last dry run blamed for conflicts, if its script ran.
     pub(super) suspects: Cell<Option<SuspectList>>,
 }
 
@@ -54,7 +60,8 @@ impl RevertPlan {
         }
     }
 
-    /// Compares its states again. The later writes must then be read again too.
+    /// Regenerates the plan by comparing its states again. The later writes must then be read again
+    /// too.
     pub(crate) fn renew(&mut self) -> Result<(), RevertError> {
         let ([wanted, seen], options) = (&self.states, self.options.clone());
         let Some(entry) = &mut self.entry else {
@@ -74,7 +81,7 @@ impl RevertPlan {
         Ok(())
     }
 
-    /// Gives up all its changes.
+    /// Removes all changes from the plan.
     pub(super) fn clear(&mut self) {
         let Comparison { differences, pragmas, restore, .. } = &mut self.preview;
         (*differences, *pragmas, *restore) = Default::default();
@@ -88,7 +95,7 @@ impl RevertPlan {
         self.preview.is_empty() && self.refusal().is_none()
     }
 
-    /// How many rows it changes.
+    /// Returns the number of rows that the plan changes.
     pub(crate) fn rows(&self) -> u64 {
         self.preview.tables().flat_map(|it| &it.rows).map(compare::Counts::total).sum()
     }
@@ -101,26 +108,28 @@ impl RevertPlan {
         self.entry.as_ref().is_some_and(|it| it.later.is_reverted)
     }
 
-    /// The entry of an earlier revert of the same target that has written a file of conflicts.
+    /// Returns the entry of an earlier revert of the same target that wrote a conflicts file.
     pub(crate) fn reverted_with_file(&self) -> Option<u64> {
         self.entry.as_ref()?.later.reverted_with_file
     }
 
-    /// Whether it helps against this failure of a dry run to leave rows as they are.
+    /// Whether excluding rows from the plan can fix this failure of a dry run.
     pub(crate) fn can_settle(&self, failure: &RevertError) -> bool {
         match failure {
             _ if self.is_taken_back() => false,
             RevertError::Conflicts { .. } | RevertError::Hidden(_) | RevertError::Refused(_) => {
                 true
             }
-            // The script may have run to its end, and a restore rehearses on its seen state.
+            // Not for a restore, which dry-runs on its seen state, because the script may have run
+            // to its end and modified that state.
             RevertError::Failed(why) => self.entry.is_some() && !RevertError::lacks_means(why),
             _ => false,
         }
     }
 
-    /// Whether a dry run would only double a long time, because nobody has written to the tables since.
-    /// The script makes the same checks of rows when it runs.
+    /// Whether the plan is large and nothing has written to its tables since, so that a dry run
+    /// would only double a long running time. The script checks the rows in the same way when it is
+    /// applied.
     pub(crate) fn can_skip_dry_run(&self) -> bool {
         let (Some(entry), preview) = (&self.entry, &self.preview) else { return false };
         self.rows() >= MANY_ROWS
@@ -130,13 +139,13 @@ impl RevertPlan {
             })
     }
 
-    /// The ids that the script of the last dry run changes.
+    /// Returns the ids that the script of the last dry run changes.
     pub(crate) fn new_ids(&self) -> Vec<NewId> {
         self.entry.iter().flat_map(|entry| entry.new_ids.borrow().clone()).collect()
     }
 
-    /// Writes the script into the file `script`, and tries it on `copy`, a scratch copy of the live
-    /// database. Discard all its [`rehearse::files`] afterwards.
+    /// Writes the script into the file `script`, and runs it on `copy`, a disposable copy of the
+    /// live database. The caller must discard all the copy's [`rehearse::files`] afterwards.
     pub(crate) fn dry_run(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
         let (checks, way, beginning) = self.write(copy, script)?;
         let found = SuspectList::new(script.parent().unwrap_or(script));
@@ -163,12 +172,13 @@ impl RevertPlan {
         }
     }
 
-    /// Like [`Self::dry_run`], but tries nothing.
+    /// Like [`Self::dry_run`], but does not run the script.
     pub(crate) fn write_script(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
         self.write(copy, script).map(drop)
     }
 
-    /// Also returns the advice for conflicts, and the beginning of the script.
+    /// Writes the script. Returns the statements that must compile afterwards, the advice for
+    /// conflicts, and the script's opening text.
     fn write(
         &self,
         copy: &Path,
@@ -199,7 +209,7 @@ impl RevertPlan {
 }
 
 impl Comparison {
-    /// Compares `tables` with their indexes and triggers, or everything if none is named. The
+    /// Compares `tables` with their indexes and triggers, or everything if `tables` is empty. The
     /// files must not change while the comparison exists.
     pub fn of(files: [&Path; 2], tables: &[String], purpose: Purpose) -> Result<Self, DiffError> {
         if purpose == Purpose::Exact {

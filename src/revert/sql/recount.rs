@@ -1,6 +1,9 @@
-//! Counts the rows that a revert really changes, without those whose later values all stay.
+//! Corrects a revert's preview to count only the rows that actually change.
 //!
-//! Only the script knows them. It notes them in a temporary table, which a dry run saves.
+//! The preview initially counts every row that the reverted entry changed, but a row is left as it
+//! is if all its later values are kept. Only the script finds out which rows those are. It records
+//! the real counts in a temporary table, which a dry run saves into its copy of the database for
+//! `Comparison::recount` to read.
 
 use std::io;
 use std::path::Path;
@@ -15,25 +18,27 @@ use crate::compare::rows::KEYS_MAX;
 use crate::compare::{Change, Comparison, Counts};
 use crate::db::dump::literal::literal_of;
 
-/// Comes before the tables in the script of a revert.
+/// Precedes the changes to tables in the script of a revert.
 pub(super) const CREATE: &str = "CREATE TEMP TABLE quorlite_changed(name,kind,count,keys);";
 
-/// Follows that script in a dry run.
+/// Is appended to the script in a dry run.
 pub(super) const SAVE: &str =
     "CREATE TABLE main.quorlite_recount AS SELECT * FROM temp.quorlite_changed;";
 
 impl TableScript<'_> {
-    /// `pairs` joins each merged row `s` of `made` with the row `g` that replaces it.
+    /// Records the count of updated rows. `pairs` joins each merged row `s` of `made` with the row
+    /// `g` that replaces it.
     pub(super) fn note_changed(&mut self, made: &StagingTable, pairs: &str) -> io::Result<()> {
         let (shape, now) = (&made.shape, made.values());
         let merged = staged("g.", now.len());
-        // A row whose key gets other bytes counts as removed and added.
+        // A row whose key changes its bytes counts as removed and added.
         let has_key = same(&shape.key_of(&now), &shape.key_of(&merged));
         let rows = format!("{pairs} WHERE {has_key} AND NOT {}", same(&now, &merged));
         self.note_count("changed", made, &rows)
     }
 
-    /// `rows` is the rest of a query for the rows `s` of `made` that are "changed" or "removed".
+    /// Records the count of the rows `s` of `made` that the FROM clause `rows` selects. `kind` is
+    /// "changed" or "removed".
     pub(super) fn note_count(
         &mut self,
         kind: &str,
@@ -52,7 +57,7 @@ impl TableScript<'_> {
 }
 
 impl Comparison {
-    /// Takes the rows that stay out of the preview. The script must have worked on `copy`.
+    /// Removes the unchanged rows from the preview. The script must have succeeded on `copy`.
     pub(crate) fn recount(&mut self, copy: &Path) -> Result<(), RevertError> {
         let (connection, all) = (Connection::open(copy)?, &mut self.differences);
         let mut select = connection.prepare("SELECT * FROM quorlite_recount")?;

@@ -1,9 +1,10 @@
-//! Finds the advice for a refusal after which `--conflicts` would revert nothing.
+//! Finds advice for a refused revert in which every row conflicts, so that `--conflicts` would
+//! revert nothing.
 //!
-//! Three options settle a conflict as if the entry had never run. If the refusal mentions some of
-//! them, the revert is rehearsed with those, and they are advised only if it then succeeds and
-//! changes something. The other options state facts that only the user knows, so no printed command
-//! contains them.
+//! Three options (`--new-ids`, `--drop-edits` and `--keep-columns`) resolve a conflict as if the
+//! reverted entry had never run. If the refusal mentions some of them, the revert is dry-run with
+//! those options, and they are suggested only if it then succeeds and changes something. The other
+//! options assert facts that only the user knows, so no suggested command contains them.
 
 use std::path::PathBuf;
 
@@ -17,7 +18,7 @@ use super::script::RevertOptions;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Remedy {
-    /// The options with which the revert succeeds, named as parameters of the API. If there are
+    /// The options with which the revert succeeds, named like the API's parameters. If there are
     /// none, the rows must be corrected by hand.
     pub(crate) options: Vec<String>,
     /// What the user accepts with these options, as a clause that can follow "if".
@@ -32,7 +33,7 @@ impl Remedy {
         the later writes first, or correct the rows by hand";
 }
 
-/// A refused plan as it was before any rows were left out of it.
+/// The states and options of a refused plan, saved before any rows are excluded from it.
 pub(crate) struct RemedySearch {
     states: [PathBuf; 2],
     options: RevertOptions,
@@ -42,7 +43,7 @@ pub(crate) struct RemedySearch {
 impl RemedySearch {
     pub(crate) fn new(plan: &RevertPlan, refusal: &RevertError) -> Self {
         let (mut options, named) = (plan.options.clone(), refusal.named_options());
-        // The later write may only have saved the wrong value again.
+        // The later write may merely have written the wrong value back.
         let may_keep_mistake = named.contains("--reset-columns");
         let candidates = [
             ("new_ids", &mut options.new_ids, "the newer rows may get other ids"),
@@ -65,7 +66,8 @@ impl RemedySearch {
         Self { states: plan.states.clone(), options, remedy }
     }
 
-    /// `succeeds` rehearses the plan, which must not be applied afterwards.
+    /// Returns the remedy, without its options if they do not help. `succeeds` dry-runs the plan,
+    /// which must not be applied afterwards.
     pub(crate) fn finish(
         self,
         plan: &mut RevertPlan,

@@ -1,7 +1,9 @@
-//! Writes the statements that give newer rows their free ids, with their children.
+//! Writes the statements of `--new-ids`, which move newer rows and their children to free ids.
 //!
-//! They come first in the script, so the rest of it checks their result like any live data. No
-//! trigger runs. A child that had the id while no parent did is not the newer row's, and stays.
+//! A revert cannot reinsert a deleted row while a newer row has its id. `taken_ids` finds those
+//! rows and chooses their new ids. The statements here come first in the script, so the rest of the
+//! script checks their result like any live data. No trigger runs. A child that referred to the id
+//! while no parent had it belongs to the deleted row, and is not renumbered.
 
 use std::io::{self, Write};
 
@@ -93,7 +95,8 @@ impl RevertScript<'_> {
         Ok(())
     }
 
-    /// An SQL condition that holds if the row `l` had its id before the newer parent.
+    /// Returns an SQL condition that holds if the child row `l` referred to its id before the newer
+    /// parent existed.
     fn was_orphan(
         &self,
         holder: &IdColumn,
@@ -105,7 +108,7 @@ impl RevertScript<'_> {
         let (table, mut columns) = (&holder.table, vec![holder.column.clone()]);
         let Some(now) = self.live.table(table)? else { return Ok("0".to_owned()) };
         columns.extend(now.key.iter().map(|part| part.column.clone()));
-        // Only the keys of the entry's own rows are known to have no NULL.
+        // Only the keys of the reverted entry's own rows are known to contain no NULL.
         let rows = holder.rows_with(&taken.old_ids());
         let nulls = format!("SELECT 1 FROM {rows} AND ({} ISNULL)", columns.join(" ISNULL OR "));
         let has_key = !now.key.is_empty() && !now.connection.prepare(&nulls)?.exists([])?;
@@ -149,7 +152,8 @@ impl RevertScript<'_> {
         Ok(was_orphan)
     }
 
-    /// Under another name, the old children would pass for newer ones.
+    /// Refuses if a column with old children was renamed, because they would be mistaken for
+    /// children of the newer rows.
     fn refuse_renamed_children(
         &self,
         taken: &TakenIds,
@@ -167,7 +171,8 @@ impl RevertScript<'_> {
         Ok(())
     }
 
-    /// Refuses if `moves` holds, and a trigger or an index has copied the id to where it would stay.
+    /// Refuses if the SQL condition `moves` holds, and a trigger or a full-text index has copied
+    /// the id to a column that would not be renumbered.
     fn refuse_copies(
         &self,
         holder: &IdColumn,

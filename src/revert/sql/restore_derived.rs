@@ -1,8 +1,12 @@
-//! Decides how a restore updates derived data: full-text indexes, balances and counters.
+//! Decides how a restore of tables updates derived data: full-text indexes, balances and counters.
 //!
-//! An index that mirrors its `content` table is rebuilt. For any other, the statements of the
-//! triggers that write to it run during the restore, and no other statement does. Where that is
-//! not enough, the index comes from the file, or the restore is refused.
+//! Triggers do not normally fire during a restore. An index (here, a virtual table) that mirrors
+//! its `content` table is rebuilt. Any other derived table *follows* its triggers: the trigger
+//! statements that write to it run during the restore, and no others do. Where that is not enough,
+//! the index is copied from the backup, or the restore is refused.
+//!
+//! "The file" is the backup being restored. In the comparison, `old` is the live database and `new`
+//! is the file.
 
 use std::collections::BTreeSet;
 
@@ -21,16 +25,16 @@ use crate::db::dump::literal::{literal_of, quote_name};
 
 /// What a restore does for an index.
 enum IndexRestoreAction {
-    /// It is untouched, rebuilt, or restored like any table.
+    /// The index is unaffected, rebuilt, or restored like any table.
     Nothing,
-    /// The triggers keep it right.
+    /// The index's triggers run during the restore.
     Follow,
-    /// It comes whole from the file.
+    /// The whole index is copied from the file.
     Copy,
 }
 
 impl TableRestorePlanner<'_> {
-    /// An index that is newer than the file keeps its triggers.
+    /// Keeps the live triggers that write to an index which the file does not have yet.
     pub(super) fn keep_newer_index_triggers(&mut self) {
         let is_newer_index = |name: &str| {
             self.all.old.find("table", name).is_some_and(|table| table.module.is_some())
@@ -48,7 +52,8 @@ impl TableRestorePlanner<'_> {
         self.all.new.replace(is_replaced, kept);
     }
 
-    /// Decides how each index becomes right. Returns whether the tables must be compared again.
+    /// Decides how to keep each index consistent. Returns whether the tables must be compared
+    /// again.
     pub(super) fn plan_indexes(&mut self) -> Result<bool, DiffError> {
         let mut must_compare = false;
         let indexes = self.all.old.objects.iter().chain(&self.all.new.objects);
@@ -84,7 +89,7 @@ impl TableRestorePlanner<'_> {
         let Some(rows) = object.map(SchemaObject::storage) else {
             return Ok(IndexRestoreAction::Nothing);
         };
-        // The application fills it, so only the file knows what belongs into it.
+        // The application fills this index, so only the file shows what belongs in it.
         if let RowStorage::External(content) = &rows
             && sources.is_empty()
         {
@@ -112,7 +117,7 @@ impl TableRestorePlanner<'_> {
                 Ok(IndexRestoreAction::Nothing)
             };
         };
-        // A named index may also have lost entries on its own.
+        // An index selected for the restore may also have lost entries independently of its tables.
         let added_to = |table: &str| self.all.counts(table).added.rows;
         let lacks_more = added_to(index) > changed.iter().map(|one| added_to(one)).sum();
         if live.is_some()
@@ -141,7 +146,8 @@ impl TableRestorePlanner<'_> {
         Err(TableRestoreRefusal::Index { table: table.clone(), index: index.to_owned(), way })
     }
 
-    /// An index from the file may hold the file's row ids, so its tables need them too.
+    /// Plans copying an index from the file. It may hold the file's row ids, so its source tables
+    /// need those row ids too.
     fn plan_copy(&mut self, index: String, sources: &BTreeSet<String>) -> Result<(), DiffError> {
         let mut sources = sources.clone();
         if let Some(RowStorage::External(content)) =
@@ -163,7 +169,7 @@ impl TableRestorePlanner<'_> {
         Ok(())
     }
 
-    /// Decides how the sums that triggers keep in other tables stay right.
+    /// Decides how to keep correct the sums that triggers maintain in other tables.
     pub(super) fn plan_derived(&mut self) -> Result<(), DiffError> {
         let mut explained = std::mem::take(&mut self.explained);
         let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
@@ -185,7 +191,8 @@ impl TableRestorePlanner<'_> {
             let (inputs, sums) =
                 (count_in(sides, source, &derived.inputs)?, count_in(sides, target, &columns)?);
             let is_in_file = all.new.has(target, &columns);
-            // A row comes back with the sum of rows that belong elsewhere now, as after SET NULL.
+            // A row would be reinserted with the sum of rows that now belong elsewhere, as after
+            // SET NULL.
             let has_lost_rows =
                 has_source && has_target && sums.added.rows > 0 && has_left_missing(all, &derived)?;
             let is_stale = if has_lost_rows || has_source && has_newer_sibling(all, &derived)? {
@@ -213,7 +220,7 @@ impl TableRestorePlanner<'_> {
                 let overwrites = sums.added.rows > 0 || is_whole && sums.changed.rows > 0;
                 is_in_file && overwrites && derived.column.is_some() && inputs != Counts::default()
             };
-            // Whoever has dropped the trigger, but not its table, looks after the sums.
+            // A user who has dropped the trigger but not its table is responsible for the sums.
             let is_kept = all.old.find("trigger", &derived.trigger.name).is_some()
                 || all.old.find("table", source).is_none();
             if is_stale && is_kept {
@@ -230,8 +237,9 @@ impl TableRestorePlanner<'_> {
         Ok(())
     }
 
-    /// Lets triggers keep these tables. Each comes with the complaint for a table that feeds
-    /// itself through others, because no order of writing is right for it.
+    /// Lets triggers maintain these tables during the restore. Each comes with the refusal message
+    /// to use if the table feeds itself through other tables, because no order of writes is then
+    /// correct.
     fn follow(&mut self, tables: Vec<(String, String)>) {
         self.all.restore.followed.extend(tables.iter().map(|(table, _)| table.clone()));
         for (table, complaint) in tables {
@@ -242,13 +250,14 @@ impl TableRestorePlanner<'_> {
     }
 }
 
-/// Whether a restore may leave its data wrong, because that depends on other rows.
+/// Whether a restore may leave the derived data wrong, because that data depends on other rows.
 fn reaches_other_rows(derived: &DerivedColumn<'_>) -> bool {
     let sets_siblings = derived.event == WriteVerb::Insert && derived.stays_in_group();
     derived.ties_rows() && (derived.accumulates() || derived.column.is_none() || sets_siblings)
 }
 
-/// Whether a row comes back that the INSERT of a newer row of its table might have changed.
+/// Whether the restore reinserts a row that the INSERT of a newer row in the same table might have
+/// changed.
 fn has_newer_sibling(all: &Comparison, derived: &DerivedColumn<'_>) -> Result<bool, DiffError> {
     let is_fired = derived.event == WriteVerb::Insert && derived.stays_in_group();
     let Some(link) = derived.link.as_ref().filter(|_| is_fired) else { return Ok(false) };
@@ -268,7 +277,8 @@ fn has_newer_sibling(all: &Comparison, derived: &DerivedColumn<'_>) -> Result<bo
     Ok(!groups[0].is_disjoint(&groups[1]))
 }
 
-/// Whether a live source row has another target than in the file, and that target is missing.
+/// Whether a live source row refers to another target row than in the file, and the file's target
+/// row is missing from the live database.
 fn has_left_missing(all: &Comparison, derived: &DerivedColumn<'_>) -> Result<bool, DiffError> {
     let (Some(link), (Some(live), Some(mut file))) =
         (&derived.link, all.pair(&derived.trigger.owner)?)
@@ -293,12 +303,12 @@ fn has_left_missing(all: &Comparison, derived: &DerivedColumn<'_>) -> Result<boo
     Ok(has_left)
 }
 
-/// Whether the restore undoes a write that has fired the trigger. `inputs` counts what the restore
-/// does to the rows that the trigger reads. Unless `is_whole`, it only adds rows.
+/// Whether the restore undoes a write that fired the trigger. `inputs` counts what the restore does
+/// to the rows that the trigger reads. Unless `is_whole`, the restore only adds rows.
 fn has_fired(derived: &DerivedColumn<'_>, inputs: &Counts, is_whole: bool) -> bool {
     match derived.event {
         WriteVerb::Delete => inputs.added.rows > 0,
-        // A table that mirrors whole rows is known only by its INSERT trigger.
+        // A table that mirrors whole rows is recognised only by its INSERT trigger.
         WriteVerb::Insert if derived.column.is_none() => {
             derived.formula != Formula::Input
                 && (inputs.added.rows > 0 || is_whole && *inputs != Counts::default())
@@ -309,8 +319,8 @@ fn has_fired(derived: &DerivedColumn<'_>, inputs: &Counts, is_whole: bool) -> bo
 }
 
 impl Comparison {
-    /// The tables whose new rows reach `table` through the triggers that run in a restore. A table
-    /// has more of them than each of its feeders, unless they form a cycle.
+    /// Returns the tables whose new rows reach `table` through the triggers that run in a restore.
+    /// A table has more feeders than any of its feeders has, unless they form a cycle.
     pub(super) fn feeders(&self, table: &str) -> BTreeSet<String> {
         let (mut found, mut open) = (BTreeSet::new(), vec![table.to_owned()]);
         while let Some(target) = open.pop() {
@@ -330,7 +340,7 @@ impl Comparison {
         found
     }
 
-    /// Whether deleting and inserting rows of `table` in any order leaves the index right.
+    /// Whether deleting and inserting rows of `table` in any order keeps the index consistent.
     pub(super) fn can_follow(&self, table: &str, index: &str) -> bool {
         let (own, others): (Vec<_>, Vec<_>) =
             self.old.triggers_writing_to(index).partition(|one| one.object.owner == table);
@@ -354,11 +364,12 @@ impl Comparison {
         if self.tables().any(|other| is_read(&other.name.to_ascii_lowercase())) {
             return false;
         }
-        // Without such a trigger, the index has never seen the changed values.
+        // Without an UPDATE trigger, the index has never seen the changed values.
         if self.changes_what_is_read(table, index) && !has_event(WriteVerb::Update) {
             return false;
         }
-        // What another table has added to an entry would be lost, unless the trigger reads it.
+        // Data that another table has added to an index entry would be lost, unless this table's
+        // trigger reads it.
         others.iter().all(|other| {
             let owner = &other.object.owner;
             other.event == WriteVerb::Update

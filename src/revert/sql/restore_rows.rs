@@ -1,6 +1,9 @@
-//! Writes the statements that restore the rows of one table from a file.
+//! Writes the statements that restore the rows of one table from a backup, keeping the table's live
+//! definition.
 //!
-//! The table keeps its live definition. In the SQL, `s` is a staged row and `l` is a live row.
+//! The rows that differ are copied into temporary staging tables: `made` has the live rows to
+//! remove, `gone` has the backup's rows to insert, and `back` has the missing rows of a table
+//! without a key. In the SQL, `s` is a staged row and `l` is a live row.
 
 use rusqlite::types::ValueRef;
 
@@ -12,8 +15,8 @@ use crate::compare::{DiffError, Purpose, rows};
 use crate::db::inventory::count_sql;
 
 impl TableScript<'_> {
-    /// Gives the table the rows of the file, or only those that it lacks. The seen state is recent,
-    /// so a row without a key is known by its row id.
+    /// Gives the table the rows of the backup, or only the missing rows. The compared copy of the
+    /// live database is recent, so a row without a key can be identified by its row id.
     pub(super) fn restore(&mut self) -> Result<(), DiffError> {
         let preview = self.script.preview;
         let (Some(old), Some(new)) = preview.pair(self.table)? else { return self.copy_index() };
@@ -72,7 +75,8 @@ impl TableScript<'_> {
         Ok(())
     }
 
-    /// Without a key, nothing else stops a row that somebody has put back from coming twice.
+    /// Records a conflict if a missing row has been reinserted in the meantime. Without a key,
+    /// nothing else would prevent a duplicate.
     fn guard_copies(
         &mut self,
         back: &StagingTable,

@@ -1,12 +1,13 @@
-//! Checks that triggers may keep a table up during a restore.
+//! Checks that a restore of tables can let triggers update a table of sums.
 //!
-//! The triggers of a row that comes back must only undo what its deletion has done. But DROP TABLE
-//! and a migration lose rows without firing any. So the triggers run on a scratch copy of the
-//! file's table, for all rows that have gone or come since. That must give the live values in each
-//! row that the restore would reach.
+//! The triggers that fire for a restored row must only undo what its deletion did. But DROP TABLE
+//! and migrations lose rows without firing any trigger, and those rows would then count twice. The
+//! check therefore replays the triggers on a temporary copy of the table from the backup ("the
+//! file"), for all rows deleted or inserted since. That must give the live values in every row that
+//! the restore would affect.
 //!
 //! If it does not, either the triggers did not fire or a statement has changed the sum directly, as
-//! a stocktaking does. SQLite's schema version tells the two apart: while nothing was dropped, the
+//! a stocktake does. SQLite's schema version distinguishes the two: if nothing was dropped, the
 //! triggers have fired, so the restored rows are added on top of the direct change.
 
 use std::collections::BTreeSet;
@@ -25,17 +26,18 @@ use crate::compare::{self, DiffError, Purpose, rows};
 use crate::db::dump::literal::quote_name;
 use crate::db::untrusted::harden;
 
-/// What is compared in a table that triggers keep. Columns are quoted.
+/// The columns to compare in a table that triggers maintain. Column names are quoted.
 struct KeptTable<'t> {
     name: &'t str,
-    /// What identifies a row.
+    /// The columns that identify a row.
     key: Vec<String>,
     /// Empty if the table only mirrors rows.
     sums: Vec<String>,
 }
 
 impl TableRestorePlanner<'_> {
-    /// Finds out why `target` differs from the file. A replay that fails proves nothing.
+    /// Determines why `target` differs from the file. If the replay fails, the difference is
+    /// unexplained.
     pub(super) fn explain_difference(&self, target: &str) -> SumDifference {
         let checked = self.find_kept(target).and_then(|kept| {
             kept.map_or(Ok(SumDifference::FromTriggers), |kept| self.replay(&kept))
@@ -53,11 +55,12 @@ impl TableRestorePlanner<'_> {
         let increments = version(&live.connection)? - version(&file.connection)?;
         let added = live.objects.iter().filter(|one| file.find(&one.kind, &one.name).is_none());
         let unaccounted = increments - i64::try_from(added.count()).unwrap_or(i64::MAX);
-        // A vacuumed backup is one version ahead of its database.
+        // A vacuumed backup is one schema version ahead of its database.
         Ok(matches!(unaccounted, -1 | 0))
     }
 
-    /// `None` if the file has nothing in that table that could count twice.
+    /// Returns the columns to compare, or `None` if the file has nothing in this table that could
+    /// count twice.
     fn find_kept<'t>(&self, name: &'t str) -> Result<Option<KeptTable<'t>>, DiffError> {
         let (live, file) = (&self.all.old, &self.all.new);
         let triggers: Vec<_> = live.triggers_writing_to(name).collect();
@@ -71,7 +74,7 @@ impl TableRestorePlanner<'_> {
                 .map(|it| it.value.iter().map(|token| token.text).collect())
                 .collect()
         };
-        // A number that every write raises, such as a version, is no sum of rows.
+        // A number that every write increases, such as a version, is not a sum of rows.
         let is_sum = |column: &String| {
             let [adds, takes] = [WriteVerb::Insert, WriteVerb::Delete].map(|it| terms(it, column));
             !adds.is_empty() && !takes.is_empty() && adds != takes
@@ -113,7 +116,8 @@ impl TableRestorePlanner<'_> {
             "CREATE TEMP TABLE quorlite_reached AS {file} EXCEPT {replayed}"
         ))?;
         self.fire(&scratch, kept.name, |source, is_lost| !is_undone(source, is_lost))?;
-        // Whether the sums of a row differ between the states that `weight` adds and subtracts.
+        // Builds a condition for whether a row's sums differ between the states that `weight` adds
+        // and subtracts.
         let differs = |weight: &str| {
             let each = sums.iter().map(|sum| {
                 format!(
@@ -150,8 +154,8 @@ impl TableRestorePlanner<'_> {
         })
     }
 
-    /// A temporary database with the live definition of a table and the rows of the file. Triggers
-    /// read all other tables in the live state.
+    /// Opens a temporary database with the live definition of a table and the rows from the file.
+    /// Triggers read all other tables from the live state.
     fn copy_from_file(&self, name: &str) -> Result<Connection, DiffError> {
         let scratch = harden(Connection::open("")?)?;
         scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
@@ -173,8 +177,9 @@ impl TableRestorePlanner<'_> {
         Ok(scratch)
     }
 
-    /// Fires the triggers that write to `target`, as if the rows that differ were deleted and
-    /// inserted. `takes` gets the table of each row, and whether only the file has its key.
+    /// Fires the triggers that write to `target`, as if the differing rows were deleted and
+    /// inserted. `includes` selects the rows, given each row's table and whether only the file has
+    /// its key.
     fn fire(
         &self,
         scratch: &Connection,

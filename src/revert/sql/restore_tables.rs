@@ -1,5 +1,9 @@
-//! What a restore of tables decides beyond a comparison: which definitions stay, and what
-//! identifies a row.
+//! Plans a restore of individual tables from a backup ("the file").
+//!
+//! The plan starts from a plain comparison, in which `old` is a copy of the live database and `new`
+//! is the file. This module then decides which tables keep their live definition and how their rows
+//! are matched. It refuses the restore if a key or a column name may have been reused since the
+//! backup, because old values would end up in the wrong row or column.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +15,7 @@ use crate::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 use crate::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::dump::RowStorage;
 
-/// A restore that is being planned. All names are in lower case.
+/// The state of a restore while it is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
     pub(super) all: Comparison,
     /// The copy of the live database, and the file.
@@ -19,15 +23,17 @@ pub(super) struct TableRestorePlanner<'r> {
     options: &'r RevertOptions,
     /// See [`RevertOptions::explained`].
     pub(super) explained: BTreeMap<String, SumDifference>,
-    /// The tables that come from the file.
+    /// The tables that are restored from the file.
     pub(super) tables: BTreeSet<String>,
-    /// The tables in which a row keeps values that the file lacks.
+    /// The tables that keep their live definition, so that a row keeps values that the file does
+    /// not have.
     pub(super) merged: BTreeSet<String>,
     refusal: Option<TableRestoreRefusal>,
 }
 
 impl RevertPlan {
-    /// Compares `tables` in a copy of the live database and in a file, or all if none is named.
+    /// Plans a restore by comparing `tables`, or all tables if that is empty. `files` are a copy of
+    /// the live database and the backup.
     pub(crate) fn of_tables(
         files: [&Path; 2],
         tables: &[String],
@@ -66,20 +72,21 @@ impl RevertPlan {
         Ok(Self { tables: named, reused_from, ..Self::new(all, [files[1], files[0]], options) })
     }
 
-    /// Why the restore must not run.
+    /// Returns the reason why the restore must not run, if any.
     pub(crate) fn refusal(&self) -> Option<&str> {
         self.preview.restore.refusal.as_deref()
     }
 
-    /// The tables whose sums follow the restored rows, although they were also changed directly.
+    /// Returns the tables whose sums are updated for the restored rows, although they were also
+    /// changed directly.
     pub(crate) fn directly_changed_sums(&self) -> impl Iterator<Item = &String> {
         self.preview.restore.followed.iter().filter(|table| {
             self.options.explained.get(*table) == Some(&SumDifference::AlsoChangedDirectly)
         })
     }
 
-    /// The other tables that lack rows of the file, and in which a cascade from a table that gets
-    /// rows back deletes, directly or not.
+    /// Returns the other tables that are missing rows of the file, and that an ON DELETE CASCADE
+    /// reaches, directly or indirectly, from a table that gets rows back.
     pub(crate) fn cascaded(&self) -> Result<Vec<String>, DiffError> {
         let sql = "SELECT 1 FROM pragma_foreign_key_list(?1)
                    WHERE on_delete = 'CASCADE' AND \"table\" = ?2 COLLATE NOCASE";
@@ -109,7 +116,8 @@ impl TableRestorePlanner<'_> {
         self.refusal.get_or_insert(refusal);
     }
 
-    /// Why the file's values may not belong into a table that keeps its definition.
+    /// Returns a refusal if the name of a table that keeps its definition, or of one of its
+    /// columns, may now refer to something else.
     fn find_reused_name(&self, name: &str) -> Result<Option<TableRestoreRefusal>, DiffError> {
         let ([Some(now), Some(then)], Some(_)) =
             (self.all.sides("table", name), self.all.find("table", name))
@@ -128,7 +136,7 @@ impl TableRestorePlanner<'_> {
         Ok(column.map(|column| TableRestoreRefusal::Moved { table, column }))
     }
 
-    /// A newer table with the columns of `then` that has more of its rows than `now` has.
+    /// Returns a newer table with the columns of `then` that has more of its rows than `now` does.
     fn find_renamed_table(
         &self,
         then: &SchemaObject,
@@ -166,7 +174,8 @@ impl TableRestorePlanner<'_> {
             if !self.options.same_columns
                 && let Some(doubt) = self.find_reused_name(&table)?
             {
-                // Rows differ anyway if their columns have moved.
+                // Moved columns make rows differ anyway, so this refusal replaces one about reused
+                // keys.
                 self.refusal.take_if(|it| matches!(it, TableRestoreRefusal::KeyReused { .. }));
                 self.refuse(doubt);
             }
@@ -192,8 +201,8 @@ impl TableRestorePlanner<'_> {
         Ok(())
     }
 
-    /// Lets a table keep its definition if only missing rows come back, or if it has only gained
-    /// columns.
+    /// Lets a table keep its live definition if only missing rows are restored, or if it has only
+    /// gained columns.
     fn plan_table(&mut self, name: &str) -> Result<(), DiffError> {
         let (old, new) = (self.all.old.find("table", name), self.all.new.find("table", name));
         let (Some(old), Some(new)) = (old, new) else { return Ok(()) };
@@ -226,15 +235,16 @@ impl TableRestorePlanner<'_> {
         let is_in_file = |one: &SchemaObject| {
             self.all.new.find(&one.kind, &one.name).is_some_and(|it| it.sql == one.sql)
         };
-        // After a migration, an index or trigger that is gone may have a successor.
+        // After a migration, a missing index or trigger may have a successor, so the live objects
+        // are kept.
         if !own().all(is_in_file) {
             self.all.new.replace(|one| one.owner == name, own().cloned().collect());
         }
         Ok(())
     }
 
-    /// SQLite gives a key out again only after all higher keys are gone. So the suspect rows are
-    /// the changed ones above the last unchanged row.
+    /// Returns the lowest key that may have been reused. SQLite reuses a key only after all higher
+    /// keys are gone, so the suspect rows are the changed rows above the last unchanged row.
     fn find_reused_key(&self, name: &str) -> Result<Option<String>, DiffError> {
         let new = self.all.new.find("table", name);
         let (Some(live), Some(file)) = self.all.pair(name)? else { return Ok(None) };

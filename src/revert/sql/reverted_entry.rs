@@ -1,4 +1,10 @@
-//! The entry that is reverted, with all that is known of the writes since.
+//! The log entry being reverted, with everything that is known about the writes since.
+//!
+//! The revert script can check rows itself, but not facts that come from the history, such as
+//! "later statements only added to this column". While the script is generated, each such fact is
+//! recorded as an `Assumption`. When more writes arrive, `confirms` checks the assumptions again,
+//! which shows whether the script is still valid. `seen` is the database state just after the
+//! entry.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,16 +17,18 @@ use super::taken_ids::NewId;
 use super::target::RevertTarget;
 use crate::compare::schema::{FileSchema, Formula, SchemaObject};
 
-/// The entry that is reverted.
+/// The entry, request or range of entries being reverted.
 pub(super) struct RevertedEntry {
     pub(super) number: u64,
-    /// Lower than `number` if a range is reverted, which ends with that entry.
+    /// The first entry of a reverted range, which ends at `number`. Equals `number` for a single
+    /// entry.
     pub(super) first: u64,
-    /// `None` for all its requests.
+    /// `None` if all requests of the entry are reverted.
     pub(super) request: Option<usize>,
     pub(super) later: LaterWrites,
     pub(super) rows: LaterRows,
-    /// The reused keys of the entry's own rows, for the tables where the local past was asked.
+    /// The reused keys among the entry's own rows, for the tables that were checked in the undo
+    /// log.
     pub(super) reused: BTreeMap<String, ReusedKeys>,
     pub(super) matched: MatchedRows,
     pub(super) table_changes: Vec<TableChanges>,
@@ -29,7 +37,8 @@ pub(super) struct RevertedEntry {
     pub(super) new_ids: RefCell<Vec<NewId>>,
 }
 
-/// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
+/// A fact from the later statements so far that the script relies on but cannot check itself.
+/// Column names are quoted.
 pub(super) enum Assumption {
     Sum { table: String, column: String, key: Vec<String> },
     Origins { table: String, column: String, key: Vec<String>, origins: Origins },
@@ -72,8 +81,8 @@ impl RevertedEntry {
         }
     }
 
-    /// The values of the quoted columns `key` that the entry has freed, and that a newer row has
-    /// had and lost again. `None` if the history cannot tell.
+    /// Returns the values of the quoted columns `key` that the entry freed, and that a newer row
+    /// has taken and released again. Returns `None` if the history is inconclusive.
     pub(super) fn borrowed_keys(
         &self,
         seen: &FileSchema,
@@ -87,8 +96,9 @@ impl RevertedEntry {
             .then(|| self.rows.borrowed_keys(seen, &table.name))?
     }
 
-    /// Whether a later value of a quoted column has read both the clock and a value of the entry, as
-    /// in `state = iif(due < date(), 'late', 'ok')`. Unlike a timestamp, it may be wrong.
+    /// Whether a later value of a quoted column was computed from both the clock and a value of the
+    /// entry, as in `state = iif(due < date(), 'late', 'ok')`. Unlike a timestamp, such a value may
+    /// be wrong.
     pub(super) fn has_fed_clock_value(&self, table: &str, column: &str) -> bool {
         let mut tables = self.table_changes.iter();
         tables.find(|changes| changes.table.eq_ignore_ascii_case(table)).is_some_and(|changes| {
@@ -96,7 +106,8 @@ impl RevertedEntry {
         })
     }
 
-    /// Judges by the statements alone, not by triggers. `column` and those of `key` are quoted.
+    /// Returns where the later values of a column come from, considering only statements and not
+    /// triggers. `column` and `key` are quoted.
     pub(super) fn origins(&self, table: &str, column: &str, key: &[String]) -> Origins {
         let (formulas, is_whole) = self.later.formulas(table, column, key);
         let name = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
@@ -114,8 +125,8 @@ impl RevertedEntry {
         }
     }
 
-    /// Asks the local past about each table whose written rows the statements leave in doubt.
-    /// `seen` must have the state before the entry attached.
+    /// Checks the undo log for each table in which, according to the statements, keys of the
+    /// entry's rows may have been reused. `seen` must have the state before the entry attached.
     pub(super) fn find_reused_keys(&mut self, seen: &FileSchema) {
         self.reused.clear();
         for changes in &self.table_changes {

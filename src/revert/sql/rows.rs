@@ -1,9 +1,12 @@
-//! Writes the statements that change one table from the seen state to the wanted one.
+//! Writes the statements of a revert or restore script that change the rows of one table.
 //!
-//! The staging table `made` has the rows that only the seen state has. They are compared with the
-//! live ones and deleted. The table `gone` has those that only the wanted state has. They are then
-//! inserted. An updated row is in both, so rows can swap unique values. In the SQL, `s` is a staged
-//! row and `l` is a live row.
+//! The table goes from the *seen* state (after the reverted entry, or the previewed live database)
+//! to the *wanted* state (before the entry, or the backup). The rows that differ are copied into
+//! two temporary staging tables. `made` has the rows that only the seen state has, which are
+//! compared with the live rows and then deleted. `gone` has the rows that only the wanted state
+//! has, which are then inserted. An updated row is in both, so that rows can swap unique values.
+//!
+//! In the SQL, `s` is a staged row and `l` is a live row.
 
 use std::io::{self, Write};
 
@@ -26,17 +29,17 @@ const SAVED: &str = "--reset-columns sets that back; --keep-columns keeps it";
 const PUT_BACK: &str = "it has been deleted and inserted again; --skip-statements treats it as \
     the row that the entry left";
 
-/// The script for one table.
+/// Writes the part of the script for one table.
 pub(super) struct TableScript<'w> {
     pub(super) script: &'w RevertScript<'w>,
     pub(super) table: &'w str,
-    /// Begins the names of its staging tables.
+    /// The prefix for the names of this table's staging tables.
     pub(super) prefix: String,
     pub(super) out: &'w mut dyn Write,
 }
 
 impl TableScript<'_> {
-    /// Takes back changes of rows. The table keeps its live definition.
+    /// Reverts or restores changed rows. The table keeps its live definition.
     pub(super) fn in_place(&mut self) -> Result<(), DiffError> {
         let Some(entry) = self.script.entry else {
             let indexes = self.drop_indexes(false)?;
@@ -94,14 +97,15 @@ impl TableScript<'_> {
         Ok(self.out.write_all(indexes.as_bytes())?)
     }
 
-    /// The query must give the answer that it gives in the seen state.
+    /// Records a conflict unless the query `sql` gives the same result in the live database as in
+    /// the seen state.
     pub(super) fn guard_answer(&mut self, sql: &str) -> Result<(), DiffError> {
         let seen =
             self.script.seen.connection.query_row(sql, [], |row| row.get_ref(0).map(literal_of))?;
         Ok(refuse(self.table, CHANGED, &format!("({sql}) IS NOT {seen}"), self.out)?)
     }
 
-    /// Copies an index without content as it is stored.
+    /// Copies a full-text index without content by copying its shadow tables.
     pub(super) fn copy_index(&mut self) -> Result<(), DiffError> {
         let RevertScript { preview, wanted, .. } = *self.script;
         let Some(index) = wanted.find("table", self.table) else { return Ok(()) };
@@ -111,7 +115,8 @@ impl TableScript<'_> {
         if !preview.is_opaque(index) {
             return Ok(());
         }
-        // Each write changes the structure record in FTS5, and the directory in FTS4.
+        // Every write changes the structure record in FTS5 and the segment directory in FTS4, so
+        // these reveal a concurrent write.
         let [data, directory] =
             ["data", "segdir"].map(|it| quote_name(&format!("{}_{it}", index.name)));
         if !preview.replaces("table", self.table) {
@@ -154,7 +159,7 @@ impl TableScript<'_> {
                 }
                 stages.extend(self.save_later_rows(&after, before.as_ref())?);
             }
-            // Dropping the table would take rows with it that the preview did not show.
+            // Dropping the table would also delete any rows that the preview did not show.
             Some(_) => self.guard_answer(&count_sql(self.table))?,
             None => {}
         }
@@ -171,7 +176,7 @@ impl TableScript<'_> {
         }
     }
 
-    /// `None` if the schema has no such table with rows of its own.
+    /// Returns `None` if the schema has no such table that stores its own rows.
     fn shape(&self, schema: &FileSchema) -> rusqlite::Result<Option<TableShape>> {
         let has_rows = |object: &&SchemaObject| object.storage() == RowStorage::Own;
         let object = schema.find("table", self.table).filter(has_rows);
@@ -192,7 +197,8 @@ impl TableScript<'_> {
         portions(rows)
     }
 
-    /// An SQL condition that holds if `l` has more than the default in a column that `shape` lacks.
+    /// Returns an SQL condition that holds if `l` has a non-default value in a column that is not
+    /// in `shape`.
     pub(super) fn has_values_outside(&self, shape: &TableShape) -> rusqlite::Result<String> {
         let sql = "SELECT name, coalesce(dflt_value, 'NULL') FROM pragma_table_xinfo(?1, 'main')
                    WHERE hidden = 0";
@@ -211,12 +217,12 @@ impl TableScript<'_> {
         Ok(tests.join(" OR "))
     }
 
-    /// Records a conflict for each row of `rows`, the rest of a query.
+    /// Records a conflict for each row that the FROM clause `rows` selects.
     fn refuse(&mut self, label: &str, why: &str, rows: &str) -> io::Result<()> {
         self.record(label, &literal_of(why), rows)
     }
 
-    /// Like [`Self::refuse`], but `why` is an expression.
+    /// Like [`Self::refuse`], but `reason` is an SQL expression.
     pub(super) fn record(&mut self, label: &str, why: &str, rows: &str) -> io::Result<()> {
         let table = literal_of(self.table);
         writeln!(
@@ -235,7 +241,8 @@ impl TableScript<'_> {
         self.refuse(&stage.shape.label(&stage.values()), why, &rows)
     }
 
-    /// Moves the changed rows out of `gone`. They keep their live row id and their newer columns.
+    /// Moves the updated rows from `gone` into a new staging table, in which they keep their live
+    /// row id and the values of columns added since.
     pub(super) fn keep(
         &mut self,
         gone: &StagingTable,
@@ -259,7 +266,8 @@ impl TableScript<'_> {
         Ok(kept)
     }
 
-    /// `has_values` tests for later values that the deletion loses, unless `kept` has the row.
+    /// Deletes the live rows that are staged in `made`. `has_values` is a condition for later
+    /// values that the deletion would lose, which is a conflict unless the row is in `kept`.
     pub(super) fn remove_by_key(
         &mut self,
         made: &StagingTable,
@@ -287,7 +295,8 @@ impl TableScript<'_> {
         })
     }
 
-    /// Lists the live rows that equal a staged one, and refuses unless `expected` is their number.
+    /// Lists the live rows that equal each staged row, and records a conflict unless their number
+    /// matches the staging column `expected`.
     fn count_equal(
         &mut self,
         stage: &StagingTable,
@@ -313,7 +322,7 @@ impl TableScript<'_> {
     fn remove_by_value(&mut self, made: &StagingTable, has_values: &str) -> Result<(), DiffError> {
         self.count_equal(made, "own", "it has been changed, or equal rows have come or gone")?;
         let StagingTable { name, shape } = made;
-        // Among equal rows, those with the entry's row ids go first.
+        // Among equal rows, those with the reverted entry's row ids are deleted first.
         writeln!(
             self.out,
             "CREATE TEMP TABLE {name}_surplus AS SELECT id FROM (
@@ -331,7 +340,8 @@ impl TableScript<'_> {
         Ok(())
     }
 
-    /// Saves the rows that were added since, if the old definition can hold all their values.
+    /// Stages the rows that were added since the entry. Records a conflict for those whose values
+    /// the old definition cannot hold.
     fn save_later_rows(
         &mut self,
         now: &TableShape,
@@ -356,7 +366,8 @@ impl TableScript<'_> {
         Ok(Some(later))
     }
 
-    /// Inserts the staged rows. A row that a constraint refuses is skipped, so that all are listed.
+    /// Inserts the staged rows. A row that violates a constraint is skipped and recorded as a
+    /// conflict, so that all such rows are listed.
     pub(super) fn insert(&mut self, stage: &StagingTable) -> io::Result<()> {
         let StagingTable { name, shape } = stage;
         let (table, mut columns, mut values) = (&shape.name, shape.columns.clone(), stage.values());
@@ -368,7 +379,8 @@ impl TableScript<'_> {
                 && !preview.replaces("table", self.table)
                 && matches!(IdColumn::of(live, self.table), Ok(Some(_)));
             let way = if can_move { NEW_IDS_HELP } else { "" };
-            // This says more than a conflict of the same row as a parent.
+            // This reason is more informative than a conflict of the same row as a parent, so it
+            // replaces that conflict.
             writeln!(
                 self.out,
                 "REPLACE INTO quorlite_conflicts SELECT {0},{1},'{TAKEN}{way}'
@@ -397,7 +409,7 @@ impl TableScript<'_> {
         let is_findable = !shape.key.is_empty() || shape.rowid.is_some();
         let mut verb = if is_findable { "OR IGNORE" } else { "OR ABORT" };
         let mut rows = format!("{name} s");
-        // The statements of triggers take over this verb, and must not skip anything.
+        // The statements of triggers inherit the conflict clause, and must not skip anything.
         if self
             .script
             .running_triggers
@@ -423,8 +435,8 @@ impl TableScript<'_> {
     }
 }
 
-/// An SQL condition that holds if a live row has the key of `s`, or else its row id, and passes
-/// `test`.
+/// Returns an SQL condition that holds if a live row has the key of `s` (or its row id, without a
+/// key) and passes `test`.
 pub(super) fn exists(stage: &StagingTable, test: &str) -> String {
     let shape = &stage.shape;
     let found = if shape.key.is_empty() {
@@ -435,8 +447,8 @@ pub(super) fn exists(stage: &StagingTable, test: &str) -> String {
     format!("EXISTS(SELECT 1 FROM main.{} l WHERE {found} AND {test})", shape.name)
 }
 
-/// An SQL condition that holds if `l` has the values of `s`, as its types store them: REAL makes
-/// 5.0 of 5. The key must be exact, or two rows could become one.
+/// Returns an SQL condition that holds if `l` has the values of `s` after type affinity is applied:
+/// REAL stores 5 as 5.0. The key must match exactly, or two rows could become one.
 fn is_stored(stage: &StagingTable) -> String {
     let (shape, staged, live) = (&stage.shape, stage.values(), stage.shape.values("l"));
     let (columns, values) = (live.join(" COLLATE BINARY,"), staged.join(",+"));

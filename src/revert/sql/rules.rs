@@ -1,7 +1,10 @@
-//! Checks the rules that triggers state with RAISE, although no trigger runs in the script.
+//! Checks the rules that triggers enforce with RAISE, although triggers do not fire in the script
+//! of a revert or restore.
 //!
-//! A rule counts for a row only if the wanted state passes it, so that later writes are the cause.
-//! A trigger that forbids every DELETE or every step back therefore stops nothing.
+//! For example, a trigger may forbid a negative balance, and reverting a deposit after later
+//! withdrawals would create one. A rule applies to a row only if the row passes it in the wanted
+//! state (the state being restored), so that later writes are the cause of the violation. A trigger
+//! that forbids every DELETE or every reversal therefore blocks nothing.
 //!
 //! In the SQL, `old` and `new` are the row before and after the script, as in the trigger.
 
@@ -23,17 +26,17 @@ struct TriggerRule<'r> {
     shape: TableShape,
     /// The primary key, or else the row id.
     key: Vec<KeyPart>,
-    /// Selects all that a trigger can read of a row `l`.
+    /// A select list with everything that a trigger can read from a row `l`.
     list: &'static str,
     /// An SQL condition that holds if the trigger is fired.
     is_fired: String,
-    /// One that holds if it raises an error then.
+    /// An SQL condition that holds if the fired trigger raises an error.
     is_broken: String,
 }
 
 impl RevertScript<'_> {
-    /// Stages the rows that the rules apply to. The tables must still be unchanged. Returns the
-    /// statements that record the conflicts once they are changed.
+    /// Stages the rows that the rules apply to, which must precede the script's changes to the
+    /// tables. Returns the statements that record the conflicts after those changes.
     pub(super) fn stage_rules(&self, out: &mut dyn Write) -> Result<String, DiffError> {
         let mut checks = String::new();
         for (number, trigger) in self.live.triggers().enumerate() {
@@ -69,7 +72,7 @@ impl RevertScript<'_> {
         Ok(checks)
     }
 
-    /// `None` if the trigger has no rule that the script could break.
+    /// Returns `None` if the trigger has no rule that the script could break.
     fn rule_of<'r>(&self, trigger: &Trigger<'r>) -> Result<Option<TriggerRule<'r>>, DiffError> {
         let (preview, event, object) = (self.preview, trigger.event, trigger.object);
         let only_adds = preview.purpose == Purpose::Missing && event == WriteVerb::Insert;
@@ -80,7 +83,7 @@ impl RevertScript<'_> {
         else {
             return Ok(None);
         };
-        // A whole table from a file has no later writes.
+        // A table that is restored whole from a backup has no later writes.
         if !is_in_place
             || preview.replaces("trigger", &object.name)
             || self.entry.is_none() && !only_adds
@@ -102,7 +105,7 @@ impl RevertScript<'_> {
         let (owner, is_broken) = (object.owner.as_str(), raises);
         let mut rule = TriggerRule { owner, event, shape, key, list, is_fired, is_broken };
         if event == WriteVerb::Insert && trigger.is_before() {
-            // The trigger does not see its own row yet.
+            // A BEFORE INSERT trigger does not see its own row yet.
             rule.is_broken = format!(
                 "EXISTS(WITH {0} AS NOT MATERIALIZED (SELECT {list} FROM main.{0} l WHERE NOT ({1}))
                    SELECT 1 WHERE {2})",
@@ -134,7 +137,7 @@ impl RevertScript<'_> {
             let values = vec!["?".to_owned(); rule.key.len()];
             format!("main.{table} new WHERE {}", rule.has_key(row, &values))
         };
-        // A rule that reads newer columns has forbidden nothing then.
+        // A rule that reads columns added since did not forbid anything in the wanted state.
         let queries = [rule.is_broken.as_str(), "0"]
             .map(|is_broken| format!("SELECT {key} FROM {rows} AND NOT {is_broken}"));
         let Some(query) = queries.iter().find(|it| wanted.connection.prepare(it).is_ok()) else {
@@ -158,7 +161,7 @@ impl RevertScript<'_> {
 }
 
 impl TriggerRule<'_> {
-    /// The name of the row that fires the trigger.
+    /// Returns the alias of the row that fires the trigger.
     fn row(&self) -> &'static str {
         if self.event == WriteVerb::Delete { "old" } else { "new" }
     }
@@ -174,8 +177,8 @@ impl TriggerRule<'_> {
         self.key.iter().zip(values).map(test).collect::<Vec<_>>().join(" AND ")
     }
 
-    /// The rest of a query for the rows that fire the trigger on the way from the table `before`
-    /// to the one in `main`. It ends in a WHERE clause.
+    /// Returns a FROM clause, ending in a WHERE clause, for the rows that fire the trigger when the
+    /// table `before` changes into the table in `main`.
     fn fired_rows(&self, before: &str) -> String {
         let (old, new) = (format!("{before} old"), format!("main.{} new", self.shape.name));
         let [finds_old, finds_new] = [["old", "new"], ["new", "old"]]

@@ -1,7 +1,14 @@
-//! Puts the statements of a revert or of a restore of tables in order.
+//! Assembles the SQL script of a revert or of a restore of tables, and defines the user's options
+//! for it.
 //!
-//! The order is: check the schema; drop triggers, views and indexes; change the tables; fail if
-//! anything conflicts; create indexes, views and triggers; rebuild full-text indexes.
+//! The script applies the difference between two states to the live database in one transaction.
+//! For a revert, `seen` is the state after the reverted entry and `wanted` the state before it. For
+//! a restore, they are a copy of the live database and the backup.
+//!
+//! The script checks the schema; drops triggers, views and indexes; changes the tables; fails if
+//! anything conflicts; recreates indexes, views and triggers; and rebuilds full-text indexes.
+//! Conflicts are collected in the temporary table `quorlite_conflicts`, so that one run reports
+//! them all.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -24,10 +31,11 @@ use crate::db::dump::literal::{literal_of, quote_name};
 use crate::db::part::{RESTORE_COMMENT, REVERT_COMMENT};
 use crate::util::sort;
 
-/// Characters shown of a row's key. It is enough for a UUID or an email address.
+/// The number of characters shown of a row's key, enough for a UUID or an email address.
 pub(super) const LABEL_CHARACTERS_MAX: usize = 60;
 
-/// Only a trigger can raise an error in SQL. A row keeps the first conflict that is found for it.
+/// The start of the script, up to the body of the trigger that aborts it, because only a trigger
+/// can raise an error in SQL. The UNIQUE constraint keeps the first conflict found for each row.
 const BEGINNING: &str = "\
 PRAGMA foreign_keys=OFF;
 BEGIN TRANSACTION;
@@ -36,64 +44,69 @@ CREATE TEMP TABLE quorlite_refusals(why);
 CREATE TEMP TRIGGER quorlite_refuse BEFORE INSERT ON quorlite_refusals
   BEGIN ";
 
-/// Every definition. SQLite's own tables come and go with ANALYZE.
+/// A query for all schema definitions. SQLite's own tables are excluded, because ANALYZE creates
+/// and removes them.
 const SCHEMA: &str = "SELECT group_concat(sql, ';' ORDER BY sql) FROM main.sqlite_schema \
     WHERE name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
 
-/// What the user has decided. The states cannot show these things.
+/// The user's decisions about things that the database states cannot show.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RevertOptions {
-    /// No key was reused, so a row that differs is the same row.
+    /// No key was reused, so a row that differs is still the same row.
     pub(crate) same_rows: bool,
-    /// The same, for these tables only.
+    /// Like `same_rows`, for these tables only.
     pub(crate) trusted: Vec<String>,
-    /// For a restore: the only keys of these parents that were reused, as the node has found.
+    /// For a restore: the only keys of these parent tables that were reused, as determined by the
+    /// node.
     pub(crate) reused: ReusedParents,
-    /// Equal names mean the same table and column.
+    /// Equal names refer to the same table and column.
     pub(crate) same_columns: bool,
-    /// A column that was set again keeps its value.
+    /// A column that was set again keeps its later value.
     pub(crate) keep_columns: bool,
-    /// So does one whose later value may follow from the wrong one. The user will correct it.
+    /// A column keeps its later value even if that may have been computed from the wrong value. The
+    /// user will correct it.
     pub(crate) keep_computed: bool,
-    /// A row that the entry updated, and that still conflicts, stays as it is. A conflict in a row
-    /// that it inserted or deleted refuses all the same.
+    /// A row that the entry updated, and that still conflicts, is left unchanged. A conflict in a
+    /// row that the entry inserted or deleted still causes a refusal.
     pub(crate) skip_rows: bool,
     /// The user will repeat the later statements whose effect the revert may undo.
     pub(crate) skip_statements: bool,
-    /// A column is set back even if a later statement has given it the entry's value again.
+    /// A column is reset even if a later statement has written the entry's value again.
     pub(crate) reset_columns: bool,
-    /// A newer row that has taken the id of a deleted one gets a free id, with its children.
+    /// A newer row that has taken the id of a deleted row moves to a free id, with its children.
     pub(crate) new_ids: bool,
-    /// A row that the entry inserted goes even if it was edited since.
+    /// A row that the entry inserted is deleted even if it was edited since.
     pub(crate) drop_edits: bool,
-    /// The rows in doubt stay, and go into a file.
+    /// Conflicting rows are left unchanged and written to a file.
     pub(crate) conflicts: bool,
-    /// The target belongs to a command that is reverted as a whole. Later requests of that command
-    /// which changed nothing are then no later writes that must stay in effect.
+    /// The target belongs to a client command that is reverted as a whole. Later requests of that
+    /// command which changed nothing then do not have to stay in effect.
     pub(crate) whole_command: bool,
-    /// Not the user's choice: some rows do stay.
+    /// Set internally: some conflicting rows have been excluded from the plan.
     pub(crate) leaves_rows: bool,
-    /// Not the user's choice: no trigger may spare the rebuild of a full-text index. With one, a row
-    /// that a constraint refuses would end the script instead of being listed.
+    /// Set internally: a full-text index must be rebuilt even if its triggers could update it.
+    /// While a trigger runs, a row that violates a constraint would abort the script instead of
+    /// being listed.
     pub(crate) rebuilds_indexes: bool,
-    /// Not the user's choice: why a table that triggers keep differs from the file of a
-    /// restore. Only the first plan can tell, because later ones read a patched file.
+    /// Set internally: why each trigger-maintained table differs from the backup being restored.
+    /// Only the first plan can determine this, because later plans read a patched copy of the
+    /// backup.
     pub(crate) explained: BTreeMap<String, SumDifference>,
 }
 
-/// Why a table that triggers keep differs from the file.
+/// Why a table that triggers maintain differs from the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SumDifference {
-    /// The triggers account for all of it.
+    /// The triggers account for the whole difference.
     FromTriggers,
     /// The triggers have fired, and other statements have changed the sums too.
     AlsoChangedDirectly,
-    /// The rows that come back might count twice.
+    /// The restored rows might count twice.
     Unexplained,
 }
 
 impl RevertOptions {
-    /// The names of those that decide doubts and are set, as parameters have them.
+    /// Returns the API parameter names of the conflict-resolving options that are set.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         let all = [
             ("same_rows", self.same_rows),
@@ -114,27 +127,28 @@ impl RevertOptions {
     }
 }
 
-/// A plan, and the schema that its script is written for.
+/// Generates the script of a plan for a given live schema.
 pub(super) struct RevertScript<'p> {
     pub(super) preview: &'p Comparison,
-    /// For a revert, each of these two has the other attached as `other`.
+    /// For a revert, `wanted` and `seen` each have the other attached as `other`.
     pub(super) wanted: &'p FileSchema,
     pub(super) seen: &'p FileSchema,
     pub(super) live: &'p FileSchema,
     /// `None` for a restore.
     pub(super) entry: Option<&'p RevertedEntry>,
     pub(super) options: &'p RevertOptions,
-    /// What the triggers maintain that exist after the script.
+    /// The data maintained by the triggers that exist after the script.
     pub(super) derived_columns: Vec<DerivedColumn<'p>>,
-    /// The virtual tables that exist afterwards.
+    /// The virtual tables that exist after the script.
     pub(super) indexes: Vec<(&'p SchemaObject, IndexAction)>,
-    /// The triggers that run during the script, each with its shortened definition.
+    /// The triggers that run during the script, each with a definition reduced to the needed
+    /// statements.
     pub(super) running_triggers: Vec<(&'p SchemaObject, String)>,
-    /// The newer rows that get other ids first.
+    /// The newer rows that are moved to other ids first.
     pub(super) taken_ids: Vec<TakenIds>,
 }
 
-/// Records a conflict of a whole table or trigger, if `test` holds.
+/// Records a conflict for a whole table or trigger if the SQL condition `test` holds.
 pub(super) fn refuse(name: &str, why: &str, test: &str, out: &mut dyn Write) -> io::Result<()> {
     let (name, why) = (literal_of(name), literal_of(why));
     writeln!(
@@ -144,7 +158,7 @@ pub(super) fn refuse(name: &str, why: &str, test: &str, out: &mut dyn Write) -> 
     )
 }
 
-/// Fails if anything conflicts.
+/// Writes the statement that aborts the script if any conflict has been recorded.
 pub(super) fn fail_on_conflicts(out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
@@ -163,7 +177,7 @@ impl<'p> RevertScript<'p> {
         options: &'p RevertOptions,
     ) -> Result<Self, DiffError> {
         let (wanted, seen) = (&preview.new, &preview.old);
-        // Views and triggers are on so that they can be compiled. None of them runs.
+        // Views and triggers are enabled so that they can be compiled. None of them runs.
         for FileSchema { connection, .. } in [wanted, seen, live] {
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
@@ -189,7 +203,7 @@ impl<'p> RevertScript<'p> {
         Ok(own)
     }
 
-    /// The schema from which the result has this element, and the element.
+    /// Returns an object as it exists after the script, and the schema that it comes from.
     pub(super) fn resulting(
         &self,
         kind: &str,
@@ -199,7 +213,7 @@ impl<'p> RevertScript<'p> {
         Some((schema, schema.find(kind, name)?))
     }
 
-    /// The elements that exist after the script.
+    /// Returns all objects that exist after the script, each with the schema that it comes from.
     pub(super) fn result(
         &self,
     ) -> impl Iterator<Item = (&'p FileSchema, &'p SchemaObject)> + use<'p> {
@@ -211,13 +225,13 @@ impl<'p> RevertScript<'p> {
         )
     }
 
-    /// The table or view of the result with this name.
+    /// Returns the table or view with this name as it exists after the script.
     pub(super) fn relation(&self, name: &str) -> Option<(&'p FileSchema, &'p SchemaObject)> {
         self.resulting("table", name).or_else(|| self.resulting("view", name))
     }
 
-    /// Begins the script, so that the history shows it. A later revert must know whether all that
-    /// the entry did is gone.
+    /// Returns the comment that begins the script and identifies it in the history. A later revert
+    /// reads it to find out whether the entry was reverted completely.
     pub(super) fn comment(entry: Option<&RevertedEntry>, options: &RevertOptions) -> String {
         let Some(target) = entry.map(RevertedEntry::target) else {
             return RESTORE_COMMENT.to_owned();
@@ -234,8 +248,8 @@ impl<'p> RevertScript<'p> {
         format!("{REVERT_COMMENT}{} {request}{part}{ids}{file}{ended}*/", target.numbers())
     }
 
-    /// The text that begins the script. A rehearsal puts statements behind it, which then run just
-    /// before the script fails.
+    /// Returns the text that begins the script. It ends inside the aborting trigger, so that a dry
+    /// run can append statements that run just before the script fails.
     pub(super) fn beginning(&self) -> String {
         format!("{}\n{BEGINNING}", Self::comment(self.entry, self.options))
     }
@@ -299,10 +313,12 @@ impl<'p> RevertScript<'p> {
         Ok(writeln!(out, "COMMIT;")?)
     }
 
-    /// Whether the script drops an index, view or trigger, and creates it if the result has it.
+    /// Whether the script drops an index, view or trigger, and recreates it if it should exist
+    /// afterwards.
     fn recreates(&self, object: &SchemaObject) -> bool {
         let (plan, owner) = (self.preview, &object.owner);
-        // A trigger that comes back takes its old place among the others.
+        // A restored trigger must get its old position among the table's other triggers, so those
+        // are recreated too.
         let is_back = |one: &SchemaObject| {
             one.kind == "trigger" && one.owner == *owner && plan.replaces("trigger", &one.name)
         };
@@ -314,7 +330,8 @@ impl<'p> RevertScript<'p> {
     }
 
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        // A row that comes back has the sums of the file already, so no trigger may add to it.
+        // Source tables come first, because a reinserted row already has the backup's sums and no
+        // trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
         sort::by_key(&mut tables, |it| self.preview.feeders(&it.name.to_ascii_lowercase()).len());
         for (number, table) in tables.into_iter().enumerate() {
@@ -322,7 +339,7 @@ impl<'p> RevertScript<'p> {
             let counts =
                 |one: Option<&SchemaObject>| one.is_some_and(|it| it.has_word("autoincrement"));
             let own = format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
-            // Dropping the table forgets its counter, which must never fall.
+            // Dropping the table deletes its AUTOINCREMENT counter, which must never decrease.
             let counter = self.wanted.counter(&table.name)?;
             writeln!(out, "CREATE TEMP TABLE {prefix}_counter AS SELECT {counter} seq;")?;
             let save = format!("INSERT INTO {prefix}_counter SELECT seq {own};");
@@ -349,8 +366,8 @@ impl<'p> RevertScript<'p> {
         let place = |schema: &FileSchema, one: &SchemaObject| {
             schema.objects.iter().position(|old| old.kind == one.kind && old.sql == one.sql)
         };
-        // Triggers fire in an order that follows from the order of their creation. One that is out
-        // of its old order was created since, and so were all that follow it.
+        // The firing order of triggers depends on the order of their creation. A trigger that is
+        // out of its old order was created since, and so were all that follow it.
         let (mut last, mut elements) = (BTreeMap::new(), Vec::new());
         for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.recreates(one))
         {

@@ -1,9 +1,11 @@
-//! Builds the states around one request of a shared entry.
+//! Builds the states before and after one request of a log entry that holds several, for
+//! `revert --request`.
 //!
-//! The entry has only the pages after all its requests. So they run again, on the state before it.
-//! That may differ from what the leader got, because of clocks and random numbers. The result
-//! therefore counts only if the rows of the request pass two checks. Their old values must not
-//! depend on such things, and their new ones must lead to what the entry holds.
+//! The entry has only the pages as they were after all its requests, so the requests are replayed
+//! on the state before the entry. The replay may differ from what the leader computed, because of
+//! clocks and random numbers. The result is therefore used only if the request's rows pass two
+//! checks: their old values must be the same in a second replay with another clock and seed, and
+//! their new values must lead to what the entry holds.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +24,7 @@ use crate::db::virtual_file::ScratchCopy;
 use crate::db::{lexer, redact};
 use crate::raft::EntryId;
 
-/// A second run has a clock that is this far off: a year, a day, an hour, a minute and a second.
+/// The clock offset of the second replay: a year, a day, an hour, a minute and a second.
 const SHIFT_MS: i64 = 31_626_061_001;
 
 const CUT: &str = "the log keeps only a part of one";
@@ -30,7 +32,7 @@ const CUT: &str = "the log keeps only a part of one";
 const DIFFERENT: &str =
     "they give other rows when they run again, as with random numbers or clocks";
 
-/// The requests of an entry, each with its statements as the history lists them.
+/// The requests of an entry, each with its statements as listed in the history.
 #[derive(Clone, Default)]
 pub(crate) struct SharedEntry {
     pub(crate) requests: Vec<Vec<LoggedStatement>>,
@@ -38,19 +40,19 @@ pub(crate) struct SharedEntry {
     pub(crate) foreign_keys: bool,
 }
 
-/// A table that the request has changed, as parts of SQL.
+/// A table that the request has changed, as SQL fragments.
 struct CheckedTable {
     name: String,
     columns: String,
     key: String,
-    /// Holds for the rows that the request may have changed.
+    /// A condition that holds for the rows that the request may have changed.
     changed: String,
-    /// Holds for the rows that may differ between the schemas `one` and `other`.
+    /// A condition that holds for the rows that may differ between the schemas `one` and `other`.
     differing: String,
 }
 
 impl CheckedTable {
-    /// The query for the rows that only the first of two schemas has.
+    /// Returns a query for the rows that only the first of two schemas has.
     fn only_in(&self, schemas: [&str; 2], among: &str) -> String {
         let Self { name, columns, .. } = self;
         schemas
@@ -60,15 +62,17 @@ impl CheckedTable {
 }
 
 impl SharedEntry {
-    /// Returns the states before and after the request at `place`. Copies of real files go into
-    /// the first two `files`, and the third is for the checks.
+    /// Returns the states before and after the request at `index`, given the `states` before and
+    /// after the entry. If those are real files, their copies are stored in the first two `files`.
+    /// The third file is for the checks.
     pub(crate) fn separate(
         &self,
         place: usize,
         states: [&Path; 2],
         files: &[PathBuf; 3],
     ) -> Result<[ScratchCopy; 2], RevertError> {
-        // The entry has the time of its end, and the request may be of the second before.
+        // The entry has the time at which it ended, and the request may have run in the previous
+        // second.
         let time = self.stamp.unix_milliseconds;
         match self.separate_at(time, place, states, files) {
             Err(RevertError::Inseparable(DIFFERENT)) => {
@@ -111,7 +115,8 @@ impl SharedEntry {
         Ok([wanted, seen])
     }
 
-    /// Runs requests on a copy of a file. Each statement must change as many rows as it did.
+    /// Replays requests on a copy of the database `from`. Each statement must change as many rows
+    /// as it did originally.
     fn run(
         &self,
         requests: &[Vec<LoggedStatement>],
@@ -149,10 +154,10 @@ impl SharedEntry {
     }
 }
 
-/// The SQL and the parameters of a text, and the rows that it must count.
+/// An SQL text followed by its parameters, and the number of rows that it must change.
 type ReplayedText = (Vec<Value>, Option<u64>);
 
-/// Repeats what a text has committed. Returns `None` if that is nothing.
+/// Returns the SQL that repeats what `change` committed, or `None` if it committed nothing.
 fn to_replay(change: &LoggedStatement) -> Result<Option<ReplayedText>, RevertError> {
     let LoggedStatement { sql, parameters, .. } = change;
     let is_whole = !change.is_partial() && !parameters.contains(&json!([LEFT_OUT]));
@@ -181,8 +186,8 @@ fn to_replay(change: &LoggedStatement) -> Result<Option<ReplayedText>, RevertErr
     Ok(Some((vec![json!(committed)], None)))
 }
 
-/// Fails if the query of `test` has a row for a changed table. In it, `main` is the state after the
-/// request, and the `attached` ones are `wanted`, `one` and `other`.
+/// Fails if the query built by `test` returns a row for any changed table. In that query, `main` is
+/// the state after the request, and the `attached` states are `wanted`, `one` and `other`.
 fn check(
     changes: &Comparison,
     attached: [&Path; 3],

@@ -1,11 +1,15 @@
-//! Copies rows of a state into a temporary table of the script, a staging table.
+//! Copies rows of a database state into *staging tables*, the temporary tables of a revert or
+//! restore script.
 //!
-//! A staging table has the row id in `id` and the values in `c0`, `c1` and so on. Its columns have
-//! no type, so no value is converted.
+//! The script must be self-contained, because it runs on the cluster, where the compared states are
+//! not attached. It therefore carries the rows that it needs as INSERT statements. A staging table
+//! has the row id in `id` and the values in `c0`, `c1` and so on. Its columns have no type, so no
+//! value is converted. In the SQL, `s` is a staged or source row, and `l` is the row that it is
+//! compared with.
 //!
-//! Row ids are reused, and VACUUM moves them. A row without a key is therefore known only by its
-//! values, and equal rows are counted: `own` in this state, `other` in the other state. The staging
-//! table holds the surplus, numbered from 1 in `n`.
+//! Row ids are reused, and VACUUM renumbers them. A row without a key is therefore identified only
+//! by its values, and equal rows are counted: `own` in this state, and `other` in the other state.
+//! The staging table holds the surplus rows, numbered from 1 in `n`.
 
 use std::io::{self, Write};
 
@@ -17,25 +21,27 @@ use crate::compare::changed_rows::RowFilter;
 use crate::compare::schema::{FileSchema, KeyPart, SchemaObject, TableInfo};
 use crate::db::dump::literal::push_value;
 
-/// An INSERT ends after this many bytes. Long ones run faster, and short ones need less memory.
+/// An INSERT ends after this many bytes. Longer statements run faster, and shorter ones need less
+/// memory.
 const STATEMENT_BYTES: usize = 64 << 10;
 
-/// Rows that one DELETE removes. SQLite keeps 24 bytes for each of them in memory.
+/// The number of rows that one DELETE removes. SQLite keeps 24 bytes in memory for each of them.
 const DELETED_ROWS_MAX: u64 = 20_000;
 
-/// Values that name a row without a key. More would not fit on a line.
+/// The maximum number of values in the label of a row without a key. More would not fit on a line.
 const LABEL_VALUES_MAX: usize = 8;
 
-/// How the rows of a table are read and found. All names are quoted for SQL.
+/// The columns and the key with which the rows of a table are read and looked up. All names are
+/// quoted for SQL.
 #[derive(Clone)]
 pub(super) struct TableShape {
     pub(super) name: String,
     pub(super) columns: Vec<String>,
-    /// Empty if rows are known by their values.
+    /// Empty if rows are identified by their values.
     pub(super) key: Vec<KeyPart>,
     /// The name of the row id, if there is one and no column holds it.
     pub(super) rowid: Option<&'static str>,
-    /// The rows that may differ between the wanted and the seen state. `None` if any may.
+    /// The rows that may differ between the two compared states. `None` if any row may.
     pub(super) changed: Option<RowFilter>,
 }
 
@@ -43,17 +49,17 @@ pub(super) struct TableShape {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StagedRows {
     All,
-    /// Those that the other state lacks.
+    /// The rows that the other state does not have.
     Own,
 }
 
-/// A temporary table with rows of a shape.
+/// A temporary table of the script that holds rows of `shape`.
 pub(super) struct StagingTable {
     pub(super) name: String,
     pub(super) shape: TableShape,
 }
 
-/// Writes rows into a table, many in one statement.
+/// Writes multi-row INSERT statements for a table.
 pub(super) struct InsertBatch {
     /// The statement up to VALUES.
     head: String,
@@ -64,7 +70,7 @@ impl TableShape {
     pub(super) fn read(schema: &FileSchema, object: &SchemaObject) -> rusqlite::Result<Self> {
         let TableInfo { name, mut columns, mut key, mut rowid, changed, .. } =
             TableInfo::read(schema, object)?;
-        // The row ids of a virtual table never move, so they are its key.
+        // The row ids of a virtual table never change, so they are its key.
         if object.module.is_some()
             && let Some(id) = rowid.take()
         {
@@ -86,7 +92,8 @@ impl TableShape {
         self.rowid.map_or("NULL".to_owned(), |id| format!("{alias}.{id}"))
     }
 
-    /// An SQL condition that holds if the row `l` has the key of the row with these values.
+    /// Returns an SQL condition that holds if the row `l` has the same key as the row with
+    /// `values`.
     pub(super) fn has_key(&self, values: &[String]) -> String {
         let test = |(part, value): (&KeyPart, String)| {
             format!("l.{}={value}{}", part.column, part.collate)
@@ -100,7 +107,7 @@ impl TableShape {
         places.map(|at| values[at].clone()).collect()
     }
 
-    /// An expression that names the row with these values for a reader.
+    /// Returns an SQL expression that identifies the row with `values` in messages.
     pub(super) fn label(&self, values: &[String]) -> String {
         if self.key.is_empty() {
             listed(&values[..values.len().min(LABEL_VALUES_MAX)])
@@ -109,18 +116,21 @@ impl TableShape {
         }
     }
 
-    /// An SQL condition that holds at least for the rows `s` that differ between the two states.
+    /// Returns an SQL condition that holds at least for the rows `s` that differ between the two
+    /// states.
     pub(super) fn may_differ(&self) -> String {
         self.changed.as_ref().map_or_else(|| "1".to_owned(), |filter| filter.on("s."))
     }
 
-    /// Follows the table in a query for those rows. In the order of a covering index, a scan would
-    /// look for each row at a random place of the other state.
+    /// Returns the clause to put after the table name in a query for the differing rows. A scan in
+    /// the order of a covering index would look up each row at a random position in the other
+    /// state.
     pub(super) fn in_order(&self) -> &'static str {
         if self.changed.is_none() { "NOT INDEXED" } else { "" }
     }
 
-    /// Like [`Self::may_differ`], but also for all rows with the values of such a row of `main`.
+    /// Like [`Self::may_differ`], but also holds for all rows with the same values as a differing
+    /// row of `main`.
     fn may_equal_changed(&self, main: &str) -> String {
         if self.changed.is_none() {
             return "1".to_owned();
@@ -138,7 +148,7 @@ impl TableShape {
         schema.connection.prepare(&sql)?.exists([])
     }
 
-    /// The query whose rows fill a staging table.
+    /// Returns the query whose rows fill a staging table.
     pub(super) fn select(&self, taken: StagedRows) -> String {
         match taken {
             StagedRows::All => self.select_among(taken, "1", ["main", "other"]),
@@ -146,7 +156,7 @@ impl TableShape {
         }
     }
 
-    /// That query for the rows which only the first of two schemas has.
+    /// Returns the staging query for the rows that only the first of two schemas has.
     pub(super) fn select_own(&self, schemas: [&str; 2]) -> String {
         let among = if self.key.is_empty() {
             self.may_equal_changed(schemas[0])
@@ -195,7 +205,7 @@ impl TableShape {
 }
 
 impl StagingTable {
-    /// Writes the creation of an empty staging table.
+    /// Writes the statement that creates an empty staging table.
     pub(super) fn new(name: String, shape: TableShape, out: &mut dyn Write) -> io::Result<Self> {
         let columns = staged("", shape.columns.len()).join(",");
         writeln!(out, "CREATE TEMP TABLE {name}(id,n,own,other,{columns});")?;
@@ -206,7 +216,8 @@ impl StagingTable {
         InsertBatch::new(&self.name)
     }
 
-    /// Writes the rows of a state into it. Returns whether there were any.
+    /// Writes the statements that fill the staging table from a state. Returns whether there were
+    /// any rows.
     pub(super) fn fill(
         &self,
         schema: &FileSchema,
@@ -233,12 +244,13 @@ impl StagingTable {
         Ok(has_rows)
     }
 
-    /// An SQL condition that holds if the last statement has written fewer rows than it has.
+    /// Returns an SQL condition that holds if the last statement wrote fewer rows than the staging
+    /// table has.
     pub(super) fn has_skipped(&self) -> String {
         format!("(SELECT changes()<>count(*) FROM {})", self.name)
     }
 
-    /// The values of its row `s`.
+    /// Returns the value columns of the staged row `s`.
     pub(super) fn values(&self) -> Vec<String> {
         staged("s.", self.shape.columns.len())
     }
@@ -254,7 +266,8 @@ pub(super) fn copy_rows(
     InsertBatch::new(table).copy(&schema.connection, query, out)
 }
 
-/// Writes the statements that put all rows of a table into the empty one of the same definition.
+/// Writes the statements that copy all rows of a table into an empty table with the same
+/// definition.
 pub(super) fn copy_table(
     schema: &FileSchema,
     table: &TableInfo<'_>,
@@ -317,13 +330,14 @@ impl InsertBatch {
     }
 }
 
-/// An SQL condition that holds if values have the same types and bytes. Only an index on the left
-/// ones can serve it.
+/// Returns an SQL condition that holds if the values have the same types and bytes. Only an index
+/// on `left` can be used for it.
 pub(super) fn same(left: &[String], right: &[String]) -> String {
     format!("({}) IS ({})", exact(left, ""), exact(right, "+"))
 }
 
-/// SQL conditions that divide the rows `s` of a table of about `rows` rows, one for each DELETE.
+/// Returns SQL conditions that partition the rows `s` of a table of about `rows` rows, one for each
+/// DELETE.
 pub(super) fn portions(rows: u64) -> impl Iterator<Item = String> {
     let last = rows / DELETED_ROWS_MAX;
     (0..=last).map(move |number| {
@@ -340,19 +354,19 @@ pub(super) fn differs(left: &str, right: &str) -> String {
     format!("NOT {}", same(&[left.to_owned()], &[right.to_owned()]))
 }
 
-/// An SQL condition that holds if one of two queries has a row that the other lacks.
+/// Returns an SQL condition that holds if either query has a row that the other does not.
 pub(super) fn differ(now: &str, then: &str) -> String {
     format!("EXISTS({now} EXCEPT {then}) OR EXISTS({then} EXCEPT {now})")
 }
 
-/// An expression that writes values as SQL.
+/// Returns an SQL expression that formats values as SQL literals.
 pub(super) fn listed(values: &[String]) -> String {
     let quoted: Vec<String> = values.iter().map(|value| format!("quote({value})")).collect();
     let list = quoted.join("||','||");
     if values.len() > 1 { format!("'('||{list}||')'") } else { list }
 }
 
-/// Lists each value with its type, because 1 equals 1.0. `atan2` tells 0.0 from -0.0.
+/// Lists each value with its type, because 1 equals 1.0. `atan2` distinguishes 0.0 from -0.0.
 fn exact(values: &[String], sign: &str) -> String {
     let pair = |it: &String| {
         format!("{sign}{it} COLLATE BINARY,iif(typeof({it})='real',atan2({it},-1)>0,typeof({it}))")
@@ -360,6 +374,7 @@ fn exact(values: &[String], sign: &str) -> String {
     values.iter().map(pair).collect::<Vec<_>>().join(",")
 }
 
+/// Returns the staging column names `c0`, `c1` and so on, each with `prefix`.
 pub(super) fn staged(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|at| format!("{prefix}c{at}")).collect()
 }

@@ -1,8 +1,9 @@
-//! Says which changed rows are to blame for the conflicts that a rehearsal has found.
+//! Records the *suspects*: the changed rows that cause the conflicts found in a dry run.
 //!
-//! A conflict names a row by its key. If other rows cause it, the script also names those, by the
-//! values in some of their columns. The script's failure discards both lists, so a rehearsal hands
-//! them to a function first.
+//! `--conflicts` needs them to know which rows to exclude from the revert. A conflict identifies a
+//! row by its key. If other rows cause the conflict, the script also lists those rows, by the
+//! values in some of their columns. The script's failure rolls back both lists, so a dry run first
+//! exports them through an SQL function.
 
 use std::io::{self, BufRead as _, Write};
 use std::path::Path;
@@ -24,20 +25,22 @@ pub(super) const EXPORT: &str = "\
 SELECT quorlite_suspect(json_array(name,NULL,NULL,label,why)) FROM quorlite_conflicts;
 SELECT quorlite_suspect(json_array(name,version,expression,label,why)) FROM quorlite_suspects;";
 
-/// One of the two versions of a changed row. SQL has it as a number.
+/// One of the two versions of a changed row. Represented as a number in SQL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowVersion {
-    /// In the wanted state.
+    /// The version in the wanted state: before the reverted entry, or in the backup.
     Old,
-    /// In the seen state.
+    /// The version in the seen state: after the reverted entry, or in the live database of a
+    /// restore.
     Wrong,
 }
 
 impl RowVersion {
     pub(super) const BOTH: [Self; 2] = [Self::Old, Self::Wrong];
 
-    /// Names the changed rows of `table` whose quoted `columns` have certain values in this version.
-    /// `query` gives those values as [`listed`] writes them, and the reason.
+    /// Writes the statement that lists as suspects the changed rows of `table` whose quoted
+    /// `columns` have certain values in this version. `query` returns those values, formatted by
+    /// [`listed`], and the reason.
     pub(super) fn suspect(
         self,
         (table, columns): (&str, &[String]),
@@ -54,7 +57,8 @@ impl RowVersion {
     }
 }
 
-/// The rows of both lists as lines of JSON. There may be one for each changed row.
+/// The exported conflicts and suspects as lines of JSON. They are spooled to a file, because there
+/// may be a line for every changed row.
 #[derive(Clone)]
 pub(super) struct SuspectList(Arc<Mutex<SpooledFile>>);
 
@@ -63,7 +67,7 @@ impl SuspectList {
         Self(Arc::new(Mutex::new(SpooledFile::new(folder))))
     }
 
-    /// Gives a connection the function of [`EXPORT`].
+    /// Registers the SQL function that [`EXPORT`] calls on `connection`.
     pub(super) fn collect_from(&self, connection: &Connection) -> rusqlite::Result<()> {
         let file = Arc::clone(&self.0);
         connection.create_scalar_function(

@@ -1,6 +1,8 @@
-//! Finds the newer rows that have taken the ids of deleted ones, and chooses free ids for them.
+//! Finds the newer rows that have taken the ids of deleted rows, and chooses free ids for them.
 //!
-//! Without AUTOINCREMENT, SQLite gives the ids of the deleted last rows to the next new ones.
+//! Without AUTOINCREMENT, SQLite gives the ids of the last rows, once deleted, to the next new
+//! rows. Reverting the deletion then conflicts with those newer rows. With `--new-ids`,
+//! `renumbering` moves them to the ids chosen here, which lie above every id in use.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +21,7 @@ pub(crate) struct NewId {
     pub(crate) table: String,
     pub(crate) old: i64,
     pub(crate) new: i64,
-    /// The keys of a newer release, which `--json` passes on.
+    /// Keys added by a newer release, which `--json` passes through.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
 }
@@ -29,24 +31,27 @@ pub(crate) struct NewId {
 pub(super) struct IdColumn {
     pub(super) table: String,
     pub(super) column: String,
-    /// The position of the column that it refers to; `None` for the table's own id.
+    /// The index, in the result of `IdColumn::all`, of the column that this column refers to.
+    /// `None` for the table's own id.
     pub(super) parent: Option<usize>,
 }
 
-/// The ids of one table that a returning row needs, and that a live row has.
+/// The ids of one table that a reinserted row needs, but that a live row has.
 pub(super) struct TakenIds {
     pub(super) table: String,
     /// See [`IdColumn::all`].
     pub(super) columns: Vec<IdColumn>,
     pub(super) newer: BTreeSet<i64>,
-    /// These rows equal the deleted ones, so somebody may have put those back.
+    /// The ids of live rows that equal the deleted rows, and so may be those rows, reinserted by
+    /// someone.
     equal: Vec<i64>,
-    /// No column holds a higher id.
+    /// The highest id in any of the columns.
     highest: i64,
 }
 
 impl IdColumn {
-    /// The id of a table, if SQLite chooses it and it is not the id of a parent.
+    /// Returns the id column of a table, if SQLite chooses its values and it is not also a foreign
+    /// key.
     pub(super) fn of(schema: &FileSchema, table: &str) -> Result<Option<Self>> {
         let is_plain = schema.find("table", table).is_some_and(|it| it.module.is_none());
         let column = match schema.table(table)? {
@@ -58,7 +63,8 @@ impl IdColumn {
         Ok(is_own.then(|| Self { table: table.to_ascii_lowercase(), column, parent: None }))
     }
 
-    /// That id, and then each column that refers to one before it.
+    /// Returns the id column of a table, followed by each column that refers to an earlier column
+    /// in the list.
     pub(super) fn all(schema: &FileSchema, table: &str) -> Result<Vec<Self>> {
         let (mut all, mut next) = (Vec::from_iter(Self::of(schema, table)?), 0);
         while let Some(parent) = all.get(next).cloned() {
@@ -84,7 +90,7 @@ impl IdColumn {
         self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
     }
 
-    /// The values of a column in the rows that hold one of these ids.
+    /// Returns the values of `column` in the rows that hold one of `ids`.
     pub(super) fn select(
         &self,
         column: &str,
@@ -96,7 +102,7 @@ impl IdColumn {
         select.query_map([], |row| row.get(0))?.collect()
     }
 
-    /// The rest of a query for the rows `l` that hold one of these ids.
+    /// Returns a FROM clause for the rows `l` that hold one of `ids`, a JSON array.
     pub(super) fn rows_with(&self, ids: &str) -> String {
         // A foreign key compares with the affinity of the parent (SQLite: foreignkeys.html).
         format!(
@@ -116,7 +122,7 @@ impl TakenIds {
         while Self::add_equal_children(&mut all, live)? {}
         all.retain(|it| !it.newer.is_empty());
         for taken in &mut all {
-            // An orphan must not find a parent under a new id.
+            // A new id must not be one that an orphan refers to, or the orphan would gain a parent.
             for schema in [live, &preview.new] {
                 for IdColumn { table, column, .. } in IdColumn::all(schema, &taken.table)? {
                     let table = quote_name(&table);
@@ -155,7 +161,8 @@ impl TakenIds {
         Ok(Some(Self { table: table.to_owned(), columns, newer, equal, highest }))
     }
 
-    /// The child of a newer row is newer too, whatever its values. Returns whether there was one.
+    /// Treats the children of newer rows as newer too, even if they equal a deleted row. Returns
+    /// whether there were any.
     fn add_equal_children(all: &mut [Self], live: &FileSchema) -> Result<bool> {
         let mut has_added = false;
         for parent in 0..all.len() {
@@ -172,12 +179,13 @@ impl TakenIds {
         Ok(has_added)
     }
 
-    /// The present ids of the newer rows, as a JSON array.
+    /// Returns the current ids of the newer rows, as a JSON array.
     pub(super) fn old_ids(&self) -> String {
         serde_json::json!(self.newer).to_string()
     }
 
-    /// If no higher id exists, a row keeps its own and remains a conflict.
+    /// Returns the old and new id of each newer row. If no higher id is available, a row keeps its
+    /// id and remains a conflict.
     pub(super) fn pairs(&self) -> impl Iterator<Item = NewId> {
         let pair = |(old, below): (&i64, i64)| NewId {
             table: self.table.clone(),

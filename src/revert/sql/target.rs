@@ -1,4 +1,8 @@
-//! What a revert takes back, and the comment by which the history shows that.
+//! Identifies the log entries that a revert undoes.
+//!
+//! A revert's script begins with a comment such as `/* revert of entry 7 */`, which is recorded in
+//! the history. This module also parses that comment, so that later reverts know what has already
+//! been reverted.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,18 +17,18 @@ use crate::db::part::REVERT_COMMENT;
 pub(crate) struct RevertTarget {
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// The number that the history shows. A range has none.
+    /// The request's number as shown in the history. `None` for a whole entry or a range.
     pub(crate) request: Option<usize>,
 }
 
 impl RevertTarget {
-    /// Ends the comment of a revert that could not set back rows, because they were deleted.
+    /// Ends the comment of a revert that could not reset some rows because they had been deleted.
     pub(super) const EXCEPT_DELETED: &str = "except deleted rows ";
 
     /// Marks a revert that has written rows or statements to the file of `--conflicts`.
     pub(super) const WITH_FILE: &str = "with conflicts ";
 
-    /// What the `script` has reverted, if it has such a comment.
+    /// Returns the target that `script` reverted, if its comment ends with `EXCEPT_DELETED`.
     pub(super) fn except_deleted(script: &LoggedStatement) -> Option<Self> {
         let (target, _) = Self::reverted_by(script)?;
         script.own_comment()?.strip_suffix("*/")?.ends_with(Self::EXCEPT_DELETED).then_some(target)
@@ -34,7 +38,7 @@ impl RevertTarget {
         Self { first: entry, last: entry, request }
     }
 
-    /// Reads `7` or `7..9`.
+    /// Parses `7` or `7..9`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once("..").unwrap_or((text, text));
         let (first, last) = (first.parse().ok()?, last.parse().ok()?);
@@ -45,7 +49,8 @@ impl RevertTarget {
         })
     }
 
-    /// What the `script` has reverted, and whether it has kept a part or moved newer rows.
+    /// Returns the target that `script` reverted, and whether the revert was partial or moved newer
+    /// rows. Returns `None` if `script` is not a revert.
     pub(crate) fn reverted_by(script: &LoggedStatement) -> Option<(Self, bool)> {
         let (entries, mut rest) =
             script.own_comment()?.strip_prefix(REVERT_COMMENT)?.split_once(' ')?;
@@ -58,7 +63,7 @@ impl RevertTarget {
         Some((target, !rest.starts_with("*/")))
     }
 
-    /// The entries, as [`Self::parse`] reads them.
+    /// Formats the entries in the form that [`Self::parse`] accepts.
     pub(crate) fn numbers(self) -> String {
         let Self { first, last, .. } = self;
         if self.is_range() { format!("{first}..{last}") } else { last.to_string() }
@@ -72,7 +77,7 @@ impl RevertTarget {
         self.first..=self.last
     }
 
-    /// Whether some request belongs to both.
+    /// Whether any request belongs to both targets.
     pub(crate) fn overlaps(self, other: Self) -> bool {
         self.first <= other.last
             && other.first <= self.last
@@ -80,7 +85,7 @@ impl RevertTarget {
     }
 }
 
-/// Names the entries, without the request.
+/// Shows the entries, without the request number.
 impl fmt::Display for RevertTarget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} {}", if self.is_range() { "entries" } else { "entry" }, self.numbers())

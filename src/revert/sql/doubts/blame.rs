@@ -1,4 +1,9 @@
-//! Leaves the rows that are behind the conflicts of a rehearsal, the fewest first.
+//! Marks the rows that caused a failed dry run as excluded from the revert.
+//!
+//! Each round of `--conflicts` calls `RowLedger::blame`, which gives a reason to those rows of the
+//! ledger (the list of all changed rows) that the failure points to. It excludes as little as
+//! possible: first the individual *suspects* that the script reported, and only if that adds
+//! nothing, the whole tables and the schema definitions that the conflicts mention.
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
@@ -13,14 +18,14 @@ const CREATE: &str = "DROP TABLE IF EXISTS temp.quorlite_suspects;
 CREATE TEMP TABLE quorlite_suspects(name COLLATE NOCASE,version,expression,label,why);
 CREATE INDEX temp.quorlite_labels ON quorlite_suspects(name,version,expression,label)";
 
-/// The reason without the options that it names.
+/// An SQL expression for a suspect's reason, without the advice that follows the semicolon.
 const WHY: &str = "substr(s.why,1,instr(s.why||'; ','; ')-1)";
 
 const SAME_TABLE: &str = "its whole table stays, because of this conflict: ";
 const REUSED: &str = "it differs from the file's, and may be a newer row with a reused key";
 
 impl RowLedger {
-    /// Returns whether more stays than before.
+    /// Excludes the rows that caused `failure`. Returns whether anything was newly excluded.
     pub(super) fn blame(
         &mut self,
         plan: &RevertPlan,
@@ -37,7 +42,8 @@ impl RowLedger {
                 > 0);
         }
         self.read_suspects(plan, failure)?;
-        // A derived row takes the rows that it follows from with it, and these may explain all.
+        // Excluding a derived row also excludes its source rows, so the other tables are tried
+        // first, in case they explain all conflicts.
         let (derived, others): (Vec<_>, Vec<_>) = self.tables.iter().partition(|table| {
             effects
                 .iter()
@@ -95,7 +101,8 @@ impl RowLedger {
                 let test = format!(
                     "s.name=? AND s.version IS ? AND s.expression IS ? AND s.label={label}"
                 );
-                // A column may have had another name then. The next step leaves the whole table.
+                // Preparing fails if a column had another name in that version. The next step then
+                // excludes the whole table.
                 if let Ok(mut leave) =
                     self.connection.prepare(&self.leaving(table, WHY, &rows, &test))
                 {
@@ -106,7 +113,8 @@ impl RowLedger {
         Ok(count)
     }
 
-    /// Leaves the whole tables that the conflicts name, and the definitions that would come back.
+    /// Excludes the whole tables that the conflicts mention, and the conflicting indexes, views and
+    /// triggers that would be recreated. Returns whether anything was newly excluded.
     fn leave_named(&mut self, preview: &Comparison) -> Result<bool, RevertError> {
         let sql = format!("SELECT name,{WHY} FROM quorlite_suspects s GROUP BY name");
         let named: Vec<(String, String)> = self

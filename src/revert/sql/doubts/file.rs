@@ -1,7 +1,9 @@
-//! Writes the SQLite file of `--conflicts`.
+//! Writes the SQLite file in which `--conflicts` reports the rows that were not reverted.
 //!
-//! Its table `conflicts` is for reading. JSON cannot hold every value, so each table with a row in
-//! doubt also gets three tables with the exact values, from which SQL can copy them.
+//! The table `conflicts` shows each row to the user as JSON, and `statements` lists the later
+//! statements that may need repeating. JSON cannot represent every value, so each table with a
+//! conflicting row also gets three tables with the exact values, which the user can copy with SQL:
+//! `old_NAME` (before the reverted entry), `wrong_NAME` (after it) and `present_NAME` (live).
 
 use std::path::Path;
 
@@ -27,10 +29,10 @@ CREATE TABLE statements(entry, sql, parameters)";
 
 const INSERT: &str = "INSERT INTO conflicts VALUES(?,?,?,?,?,?)";
 
-/// Bytes shown of one value in JSON. The other tables have the rest.
+/// The longest value shown in JSON. Longer values are only in the tables with the exact values.
 const SHOWN_BYTES_MAX: usize = 4096;
 
-/// Copies one version of single rows into the file.
+/// Copies individual rows of one version (old, wrong or present) into the conflicts file.
 struct VersionCopier<'c> {
     select: Statement<'c>,
     insert: Statement<'c>,
@@ -51,7 +53,8 @@ pub(super) fn write(
         file.execute("INSERT INTO statements VALUES(?,?,nullif(?,''))", statement)?;
     }
     if let Some(ledger) = ledger {
-        // A restore has rehearsed on the seen state, though not on the rows that stay.
+        // Reattach the seen state, because a restore runs its dry run on that file. The dry run has
+        // not touched the excluded rows.
         ledger.connection.execute_batch("DETACH other")?;
         compare::attach(&ledger.connection, &ledger.seen, "other")?;
         let live = compare::open(live)?;
@@ -117,7 +120,7 @@ fn write_table(
 }
 
 impl<'c> VersionCopier<'c> {
-    /// `None` without columns.
+    /// Creates the table for `version` in the file. Returns `None` if `columns` is empty.
     fn new(
         table: &LedgerTable,
         columns: &[String],
@@ -139,7 +142,7 @@ impl<'c> VersionCopier<'c> {
         }))
     }
 
-    /// Returns the row as a JSON object, if it exists.
+    /// Copies the row with `key`, and returns it as a JSON object, or `None` if it does not exist.
     fn copy(&mut self, key: &[ValueRef<'_>]) -> rusqlite::Result<Option<String>> {
         let mut rows =
             self.select.query(params_from_iter(key.iter().copied().map(ToSqlOutput::Borrowed)))?;

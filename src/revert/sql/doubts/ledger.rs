@@ -1,7 +1,13 @@
-//! Lists the changed rows by their keys, each with the reason why it stays, or NULL.
+//! The ledger of `--conflicts`, which tracks which changed rows are excluded from a revert.
 //!
-//! Its connection has three states. `original` is the wanted one and `other` the seen one. `main`
-//! is the copy of `original` that gets the rows in doubt. In the SQL, `r` is a row of a list.
+//! For each changed table, a temporary *list* table holds the keys of the changed rows, the
+//! versions that each row has, and the reason for its exclusion. A NULL reason means that the row
+//! is still to be reverted.
+//!
+//! The ledger's connection has three schemas. `original` is the wanted state (before the reverted
+//! entry) with the *old* row versions, and `other` is the seen state (after it) with the *wrong*
+//! versions. `main` is a copy of `original` into which `patch` writes the excluded rows. In the
+//! SQL, `r` is a row of a list.
 
 use std::path::{Path, PathBuf};
 
@@ -24,24 +30,25 @@ pub(super) struct RowLedger {
     pub(super) copy: ScratchCopy,
     pub(super) seen: PathBuf,
     pub(super) tables: Vec<LedgerTable>,
-    /// Holds for the rows `r` that the plan still changes.
+    /// An SQL condition that holds for the rows `r` that the plan still changes.
     pub(super) is_planned: &'static str,
-    /// The indexes, views and triggers that do not come back: the name, the SQL and the reason.
+    /// The indexes, views and triggers that are not recreated, each as name, SQL and reason.
     pub(super) definitions: Vec<[String; 3]>,
 }
 
 pub(super) struct LedgerTable {
     pub(super) name: String,
-    /// Its temporary table, with the key in `c0`, `c1` and so on.
+    /// The name of the temporary list table, which has the key in `c0`, `c1` and so on.
     pub(super) list: String,
     /// The columns and the key that both versions have.
     pub(super) shape: TableShape,
-    /// That key, or else the row id.
+    /// The key of `shape`, or the row id if it has none.
     pub(super) key: Vec<KeyPart>,
-    /// By [`RowVersion`]. A state without the table has none.
+    /// The columns of each version, indexed by [`RowVersion`]. Empty for a state without the table.
     pub(super) columns: [Vec<String>; 2],
     pub(super) resolves_conflicts: bool,
-    /// The quoted columns, in lower case, that a trial does not patch in the rows of both states.
+    /// The quoted lower-case columns that a trial patch leaves to the triggers, in rows that exist
+    /// in both states.
     pub(super) left_to_triggers: Vec<String>,
     /// The quoted columns that select the sum to which a row contributes. See `returning_sums`.
     pub(super) sum_links: Vec<String>,
@@ -52,7 +59,7 @@ impl RowVersion {
         ["original", "other"][self as usize]
     }
 
-    /// The column of a list that says whether the row has this version.
+    /// Returns the column of a list that records whether the row has this version.
     pub(super) fn flag(self) -> &'static str {
         ["has_old", "has_wrong"][self as usize]
     }
@@ -73,7 +80,7 @@ pub(super) fn open_copy(copy: &ScratchCopy) -> rusqlite::Result<Connection> {
 }
 
 impl RowLedger {
-    /// The copy may go into `file`.
+    /// Lists the changed rows of `plan`. The copy of the wanted state may be stored in `file`.
     pub(super) fn new(plan: &RevertPlan, file: &Path) -> Result<Self, RevertError> {
         let (preview, copy) = (&plan.preview, ScratchCopy::of(&plan.states[0], file)?);
         let connection = open_copy(&copy)?;
@@ -93,7 +100,9 @@ impl RowLedger {
                 ledger.tables.push(table);
             }
         }
-        // A trigger must make its rows before the patch looks for them. It may read a parent.
+        // Tables that triggers write to come last, because a trigger must create its rows before
+        // the patch looks for them. Children come before parents, because a trigger may read a
+        // parent.
         sort::by_key(&mut ledger.tables, |it| {
             (
                 preview.new.triggers_writing_to(&it.name.to_ascii_lowercase()).next().is_some(),
@@ -119,7 +128,7 @@ impl RowLedger {
         let own =
             if shape.key.is_empty() { "id".to_owned() } else { shape.key_of(&columns).join(",") };
         for version in RowVersion::BOTH {
-            // The row ids of an old file pair nothing.
+            // The row ids of an old backup cannot be used to match rows.
             if only_adds && shape.key.is_empty() && version == RowVersion::Wrong {
                 continue;
             }
@@ -131,7 +140,7 @@ impl RowLedger {
         Ok(())
     }
 
-    /// Lists also the rows whose shared columns are equal.
+    /// Lists every row of the table, including those whose shared columns are equal in both states.
     fn add_all(&self, table: &LedgerTable) -> rusqlite::Result<()> {
         table.versions().try_for_each(|version| {
             let (key, schema) = (table.key_of("l").join(","), version.schema());
@@ -152,7 +161,8 @@ impl RowLedger {
         self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(name))
     }
 
-    /// The statement that leaves the planned rows `r` among `rows`. `why` is an expression.
+    /// Returns the statement that excludes the still planned rows `r` among `rows` that pass
+    /// `test`. `reason` is an SQL expression.
     pub(super) fn leaving(&self, table: &LedgerTable, why: &str, rows: &str, test: &str) -> String {
         let (list, is_planned) = (&table.list, self.is_planned);
         format!(
@@ -161,7 +171,7 @@ impl RowLedger {
         )
     }
 
-    /// Returns how many more rows stay.
+    /// Excludes the whole table, and returns the number of newly excluded rows.
     pub(super) fn leave_table(&self, table: &LedgerTable, why: &str) -> rusqlite::Result<usize> {
         let rows = format!("{} r", table.list);
         self.connection.execute(&self.leaving(table, &literal_of(why), &rows, "1"), [])
@@ -169,7 +179,7 @@ impl RowLedger {
 
     pub(super) fn leave_all(&self, why: &str) -> rusqlite::Result<()> {
         for table in &self.tables {
-            // Each row has lost the values of a column.
+            // The entry dropped a column, so every row has lost a value.
             if table.columns[0].len() > table.shape.columns.len() {
                 self.add_all(table)?;
             }
@@ -183,7 +193,7 @@ impl RowLedger {
         self.connection.query_row(&sql, [], |row| row.get(0)).map(i64::unsigned_abs)
     }
 
-    /// The rows and the definitions that stay.
+    /// Returns the number of excluded rows and schema definitions.
     pub(super) fn count(&self) -> rusqlite::Result<u64> {
         let rows = self.tables.iter().map(|table| self.staying(table));
         rows.chain([Ok(self.definitions.len() as u64)]).sum()
@@ -191,7 +201,7 @@ impl RowLedger {
 }
 
 impl LedgerTable {
-    /// `None` if it has no rows of its own.
+    /// Returns `None` if the table stores no rows of its own in either state.
     fn read(name: &str, number: usize, plan: &RevertPlan) -> Result<Option<Self>, RevertError> {
         let read = |state: &FileSchema| {
             let object = state.find("table", name).filter(|it| it.storage() == RowStorage::Own);
@@ -209,7 +219,7 @@ impl LedgerTable {
                     shape.key.clear();
                 }
             } else {
-                // Nothing pairs the rows, so the list has only the old ones.
+                // The rows of the two states cannot be matched, so the list has only the old rows.
                 shapes[1] = None;
             }
         }
@@ -246,13 +256,13 @@ impl LedgerTable {
         self.key.iter().map(|part| format!("{row}.{}{}", part.column, part.collate)).collect()
     }
 
-    /// An SQL condition that finds a `row` of a state, given its row of the list.
+    /// Returns an SQL condition that matches the alias `row` of a state with the list row `listed`.
     pub(super) fn finds(&self, row: &str, listed: &str) -> String {
         let tests = self.key_of(row).into_iter().enumerate();
         tests.map(|(at, own)| format!("{own}=+{listed}.c{at}")).collect::<Vec<_>>().join(" AND ")
     }
 
-    /// Joins each row of the list with its `row` in one version.
+    /// Returns a FROM clause that joins each list row `listed` with its `row` in `version`.
     pub(super) fn joined(&self, listed: &str, version: RowVersion, row: &str) -> String {
         let (schema, flag, found) = (version.schema(), version.flag(), self.finds(row, listed));
         format!(

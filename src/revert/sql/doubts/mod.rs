@@ -1,34 +1,37 @@
-//! Divides the changed rows into those that are proved and those that are in doubt.
+//! Implements `--conflicts`, which reverts the conflict-free rows and leaves the others unchanged.
 //!
-//! A row in doubt stays as it is. For that, a copy of the wanted state gets the row's wrong version,
-//! as if the entry had been meant for it. The plan is then made again from that copy, until its
-//! rehearsal passes. So the proved rows pass every check of a whole revert.
+//! A revert moves rows from the *seen* state (after the reverted entry) to the *wanted* state
+//! (before it). To exclude a conflicting row, its *wrong* version, the one in the seen state, is
+//! written into a copy of the wanted state, as if the entry's change to that row had been intended.
+//! The plan is then regenerated from that copy, until its dry run succeeds. The conflict-free rows
+//! therefore pass every check of a complete revert. A restore of tables works the same way.
 //!
-//! Each round leaves more rows. If no row explains a conflict, its whole table stays, and then
-//! everything. So the rounds always end.
+//! Each round excludes more rows. If no row explains a conflict, its whole table is excluded, and
+//! finally everything, so the rounds always terminate.
 //!
-//! Besides a later change of its values, these put a row in doubt:
+//! A row conflicts if its values were changed again later, and also in these cases:
 //!
-//! * A newer row has taken its key or a unique value.
-//! * Its parent is gone, is in doubt, or may be a newer row.
-//! * The entry inserted it, and it was edited or has got a child.
-//! * It was deleted since, unless it is certain to be gone without the entry too.
-//! * A trigger derives a value from it, and that value is in doubt.
+//! * A newer row has taken its key or one of its unique values.
+//! * Its parent is gone, is conflicting, or may be a newer row.
+//! * The entry inserted it, and it has since been edited or gained a child.
+//! * It was deleted since, unless it would certainly be gone without the entry too.
+//! * A trigger derives a value from it, and that value is conflicting.
 //! * Its table was renamed, or altered so that the old rows do not fit.
 //!
-//! A sum loses just the share of the proved rows only if its triggers give the same result when
-//! they run again. Otherwise it stays with all its rows.
+//! A sum that triggers maintain is corrected for just the conflict-free rows only if the triggers
+//! give the same result when they run again. Otherwise the sum and all its source rows are
+//! excluded.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `rounds` | makes the plan again until it passes |
-//! | `ledger` | the changed rows, each with the reason why it stays |
-//! | `blame` | finds the rows behind the conflicts |
-//! | `ties` | the rows that must stay with another one |
-//! | `patch` | puts the rows that stay into the wanted state |
-//! | `triggers` | whether triggers run meanwhile |
-//! | `returning_sums` | the sums in rows that a restore inserts |
-//! | `file` | writes them to the user's file |
+//! | `rounds` | regenerates the plan until its dry run succeeds |
+//! | `ledger` | lists the changed rows, each with the reason for its exclusion |
+//! | `blame` | finds the rows that cause the conflicts |
+//! | `ties` | finds the rows that must be excluded together |
+//! | `patch` | writes the excluded rows into the copy of the wanted state |
+//! | `triggers` | decides whether triggers run during that patch |
+//! | `returning_sums` | corrects the sums in rows that are reinserted |
+//! | `file` | writes the excluded rows to the user's conflicts file |
 
 mod blame;
 mod file;

@@ -1,4 +1,9 @@
-//! Gives the rows that stay their wrong version in the copy of the wanted state.
+//! Patches the rows that `--conflicts` excludes into the copy of the wanted state.
+//!
+//! A revert applies the difference between the seen state (after the reverted entry) and the wanted
+//! state (before it). Giving an excluded row its *wrong* version, the one in the seen state,
+//! removes that row from the difference. In the SQL, `r` is a row of the ledger's list of changed
+//! rows, `w` is its wrong version, and `m` or `l` is the row in the copy.
 
 use rusqlite::ErrorCode;
 
@@ -7,11 +12,13 @@ use super::super::suspects::RowVersion::{Old, Wrong};
 use super::ledger::{LedgerTable, RowLedger};
 use crate::compare::changed_rows::RowFilter;
 
-/// A trigger may change a row that was patched already. Chains of triggers are far shorter.
+/// A trigger may change a row that is already patched, so patching repeats. Real chains of triggers
+/// are far shorter than this.
 const PASSES_MAX: usize = 16;
 
 impl RowLedger {
-    /// Returns false if the wanted state cannot hold those rows. The copy is then useless.
+    /// Patches all excluded rows. Returns false if the wanted state cannot hold them, in which case
+    /// the copy is unusable.
     pub(super) fn patch(&self) -> rusqlite::Result<bool> {
         use ErrorCode::{ConstraintViolation, DatabaseCorrupt, TypeMismatch, Unknown};
         for _ in 0..PASSES_MAX {
@@ -24,7 +31,7 @@ impl RowLedger {
                 }
                 written += match self.patch_table(table) {
                     Ok(count) => count,
-                    // A full-text index that lacks a row says that it is corrupt.
+                    // A full-text index reports corruption when it is missing a row.
                     Err(why) => {
                         return match why.sqlite_error_code() {
                             None
@@ -61,7 +68,8 @@ impl RowLedger {
             written += self.connection.execute(&sql, [])?;
         }
         if table.has(Wrong) {
-            // The statements of triggers take over a verb, so it is given only where it must be.
+            // The statements of triggers inherit a conflict clause, so it is added only where
+            // necessary.
             let verb = if table.resolves_conflicts { "OR ABORT" } else { "" };
             written += self.update(table, verb)? + self.insert(table, verb)?;
         }

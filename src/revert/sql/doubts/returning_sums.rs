@@ -1,13 +1,15 @@
-//! Keeps a sum consistent with its source rows when a restore or a revert inserts its row.
+//! Keeps a trigger-maintained sum consistent with its source rows when a restore or a revert with
+//! `--conflicts` reinserts the row that holds the sum.
 //!
-//! A deleted invoice comes back with the total that it has in the file. If one of its lines is left
-//! out as conflicting, that total is too high. The trial in `triggers` cannot notice this, because
-//! it compares sums with the live database, where the invoice does not exist.
+//! A deleted invoice comes back with the total that it has in the backup. If one of its lines is
+//! excluded as conflicting, that total is too high. The trial in `triggers` cannot detect this,
+//! because it compares sums with the live database, where the invoice does not exist.
 //!
-//! The patch therefore has to remove the line's share by firing the DELETE trigger. It does so
-//! anyway for a line that is missing in the live database. A line whose key now belongs to another
-//! invoice would only be updated, so it is deleted and inserted instead. If no DELETE trigger
-//! maintains the total, the invoice is left out together with the line.
+//! The patch (which gives excluded rows their live version in a copy of the backup) therefore has
+//! to subtract the line by firing the DELETE trigger. It does so anyway for a line that is missing
+//! from the live database. A line whose key now belongs to another invoice would only be updated,
+//! so it is deleted and inserted instead. If no DELETE trigger maintains the total, the invoice is
+//! excluded together with the line.
 
 use super::super::staging::differs;
 use super::super::suspects::RowVersion::Wrong;
@@ -17,7 +19,8 @@ use super::triggers::{EffectKind, TriggerEffect};
 use crate::compare::schema::WriteVerb;
 
 impl RowLedger {
-    /// Prepares a patch in which the triggers of `effects` run. A revert deletes such lines anyway.
+    /// Prepares a patch in which the triggers of `effects` run. Only a restore needs `sum_links`,
+    /// because a revert deletes such source rows anyway.
     pub(super) fn protect_returning_sums(
         &mut self,
         ties: &mut RowTies,

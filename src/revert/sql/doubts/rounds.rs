@@ -1,4 +1,9 @@
-//! Leaves rows out of a plan until its rehearsal passes.
+//! The main loop of `--conflicts`, which excludes rows from a plan until its dry run succeeds.
+//!
+//! Each round marks the rows that caused the last failure in the ledger (the list of changed rows),
+//! adds the rows that are tied to them, patches them all into a copy of the wanted state (the state
+//! that the revert or restore aims for), and regenerates the plan from that copy. If a round makes
+//! no progress, all rows are excluded.
 
 use std::path::{Path, PathBuf};
 
@@ -17,24 +22,25 @@ use crate::db::history::LoggedStatement;
 use crate::db::virtual_file::ScratchCopy;
 use crate::storage::checked_file::CheckedFile;
 
-/// Two or three rounds are usual. After this many, all rows stay.
+/// Two or three rounds are usual. After this many, all rows are excluded.
 const ROUNDS_MAX: u32 = 24;
 
-/// What a revert or a restore of tables leaves as it is.
+/// Tracks the rows and later statements that conflict with a revert or a restore of tables.
 pub(crate) struct RevertDoubts {
-    /// For the copies of the wanted and of the seen state, and for the user's file.
+    /// The paths for the copy of the wanted state, the copy of the seen state (the state that the
+    /// plan starts from), and the user's conflicts file.
     files: [PathBuf; 3],
     rows: Option<(RowLedger, RowTies, Vec<TriggerEffect>)>,
-    /// The statements of the entry itself.
+    /// The statements of the reverted entry itself.
     own: LaterWrites,
-    /// The seen state with the tables that were created again.
+    /// A copy of the seen state that includes the dropped tables which have since been recreated.
     recreated: Option<ScratchCopy>,
     statements: StatementList,
     rounds: u32,
 }
 
 impl RevertDoubts {
-    /// The files may be written.
+    /// `files` are three paths that the tracker may overwrite.
     pub(crate) fn new(files: [PathBuf; 3]) -> Self {
         Self {
             files,
@@ -46,13 +52,13 @@ impl RevertDoubts {
         }
     }
 
-    /// Takes note of a statement that is reverted, as the history lists it.
+    /// Records a statement of the reverted entry, as listed in the history.
     pub(crate) fn note_own(&mut self, change: &LoggedStatement) {
         self.own.note(RevertTarget::entry(u64::MAX, None), change);
     }
 
-    /// Treats a dropped table that exists again as one whose rows the entry has deleted. Returns
-    /// whether the plan was made again.
+    /// Treats a dropped table that has since been recreated as if the entry had only deleted its
+    /// rows. Returns whether the plan was regenerated.
     pub(crate) fn adopt_recreated(
         &mut self,
         plan: &mut RevertPlan,
@@ -88,8 +94,8 @@ impl RevertDoubts {
         if plan.is_empty() { Err(RevertError::Nothing) } else { Ok(true) }
     }
 
-    /// Makes the plan smaller until it is empty, or `rehearse` finds nothing but statements that may
-    /// need repeating. Its last rehearsal has ended with `failure`.
+    /// Shrinks the plan until it is empty, or until `rehearse` finds nothing but statements that
+    /// may need repeating. `failure` is the result of the plan's last dry run.
     pub(crate) fn settle<E: From<RevertError>>(
         &mut self,
         plan: &mut RevertPlan,
@@ -107,7 +113,7 @@ impl RevertDoubts {
         Ok(())
     }
 
-    /// Returns whether the plan has changed.
+    /// Runs one round of exclusions. Returns whether the plan has changed.
     fn narrow(
         &mut self,
         plan: &mut RevertPlan,
@@ -163,7 +169,7 @@ impl RevertDoubts {
             ties.of_trigger(&ledger, effect, runs, preview);
             // DROP TABLE fires no trigger.
             let was_dropped = self.recreated.is_some() || preview.replaces("table", &effect.source);
-            // A restore looks after the sums in the tables that it leaves alone.
+            // A restore has its own handling for sums in the tables that it does not restore.
             let is_written = plan.entry.is_some() || ledger.find(&effect.target).is_some();
             if !runs && !was_dropped && is_written && (is_missed || effect.may_fire(plan)) {
                 ties.of_shared_value(&ledger, effect, preview);
@@ -190,7 +196,7 @@ impl RevertDoubts {
         })
     }
 
-    /// Writes the user's file. `live` has the present values of the rows that stay.
+    /// Writes the user's conflicts file. `live` provides the current values of the excluded rows.
     pub(crate) fn write_file(
         &mut self,
         plan: &RevertPlan,
@@ -201,7 +207,8 @@ impl RevertDoubts {
     }
 }
 
-/// Puts the rows that stay into the wanted state, with all that follow. Returns whether it could.
+/// Writes the excluded rows, and all rows tied to them, into the copy of the wanted state. Returns
+/// whether that was possible.
 fn patch(
     ledger: &RowLedger,
     ties: &mut RowTies,

@@ -1,6 +1,13 @@
-//! The rows that must stay if another one does, so that the wanted state keeps its constraints.
+//! Finds the rows that `--conflicts` must exclude from a revert because another row is excluded.
 //!
-//! In the SQL, `r` is the listed row that follows, and `o` is the one that stays already.
+//! Reverting only some rows could break foreign keys, unique constraints or data that triggers
+//! maintain. For example, a deleted child cannot be reinserted if its deleted parent is excluded.
+//! Each such dependency is a *tie*: an SQL statement that propagates exclusions within the ledger
+//! (the lists of changed rows). The ties run repeatedly until they exclude no more rows.
+//!
+//! A row's `Old` version is from before the reverted entry, and its `Wrong` version from after it.
+//! In the SQL, `o` is the list row that is already excluded, and `r` is the list row that follows
+//! it.
 
 use super::super::later_writes::{KeyReuse, LaterWrites};
 use super::super::plan::RevertPlan;
@@ -11,7 +18,8 @@ use crate::compare::schema::{FileSchema, quoted_names};
 use crate::compare::{Comparison, Purpose};
 use crate::db::dump::literal::literal_of;
 
-/// Each pass reads the lists again. Only a long chain of rows needs more, and then all rows stay.
+/// Each pass reads the lists again. Only a long chain of rows needs more passes, and then all rows
+/// are excluded.
 const PASSES_MAX: usize = 1_000;
 
 const MOVED: &str = "it may be the same row as one that stays under another key";
@@ -23,17 +31,19 @@ const UNIQUE: &str = "a row that stays has its unique value";
 pub(super) struct RowTies(Vec<RowTie>);
 
 struct RowTie {
-    /// The table whose staying rows it follows, and their number when it last ran.
+    /// The table whose excluded rows this tie propagates.
     cause: String,
+    /// The number of excluded rows in `cause` when the tie last ran.
     known: u64,
     sql: String,
 }
 
-/// A table, the name of its listed row, a version and some quoted columns.
+/// One side of a tie: a table, the alias of its list row, a row version and some quoted columns.
 type TieEnd<'t> = (&'t LedgerTable, &'static str, RowVersion, &'t [String]);
 
 impl RowTies {
-    /// `own` has the statements of the entry itself.
+    /// Finds the ties from foreign keys, unique indexes and changed keys. `entry_writes` has the
+    /// statements of the reverted entry itself.
     pub(super) fn find(
         ledger: &RowLedger,
         plan: &RevertPlan,
@@ -62,7 +72,8 @@ impl RowTies {
         Ok(ties)
     }
 
-    /// Leaves the rows that are tied to the staying ones. Returns false if that does not end.
+    /// Excludes all rows that are tied to excluded rows. Returns false if that does not finish
+    /// within `PASSES_MAX` passes.
     pub(super) fn follow(&mut self, ledger: &RowLedger) -> rusqlite::Result<bool> {
         for _ in 0..PASSES_MAX {
             let mut more = 0;
@@ -85,7 +96,8 @@ impl RowTies {
         }
     }
 
-    /// A child does not come back without its parent, and a parent does not go without its child.
+    /// Adds the ties of foreign keys: a child is not reinserted without its parent, and a parent is
+    /// not deleted without its child.
     fn of_parents(
         &mut self,
         ledger: &RowLedger,
@@ -98,7 +110,7 @@ impl RowTies {
             let parent = ledger.find(&link.parent).filter(|it| it.has(version));
             let (Some(parent), Some(to)) = (parent, state.key_of(&link)?) else { continue };
             let mut test = "o.reason NOTNULL".to_owned();
-            // The row with that key in the other state may be another parent.
+            // The row with the same key in the other state may be a different parent.
             let may_be_another = match state.find("table", &parent.name) {
                 Some(table) if preview.purpose == Purpose::Exact => {
                     own.reuse(table, &to, &[state]) != KeyReuse::None
@@ -124,7 +136,8 @@ impl RowTies {
         Ok(())
     }
 
-    /// Derived data that stays keeps its sources. Unless the trigger `runs`, the reverse holds too.
+    /// Adds the ties of a trigger: excluding derived data also excludes its source rows. Unless the
+    /// trigger `runs` during the patch, the reverse holds too.
     pub(super) fn of_trigger(
         &mut self,
         ledger: &RowLedger,
@@ -140,7 +153,8 @@ impl RowTies {
         let is_derived = match effect.kind {
             EffectKind::Column(_) | EffectKind::Rows | EffectKind::Index => true,
             EffectKind::Deletes => false,
-            // A log can stay by itself, unless other data follows from it.
+            // Rows of a log table can be excluded on their own, unless other data is derived from
+            // them.
             EffectKind::Adds => {
                 effect.link.is_some()
                     || preview.new.triggers().any(|it| {
@@ -168,7 +182,7 @@ impl RowTies {
             for one in cause.versions().filter(|it| has(cause, *it, from)) {
                 for other in follower.versions().filter(|it| has(follower, *it, to)) {
                     let mut ends = [(cause, "o", one, from), (follower, "r", other, to)];
-                    // The second end is looked up, so it must be the one with the key.
+                    // The second end is looked up, so it must be the end that has the key.
                     if matches!(effect.kind, EffectKind::Column(_)) == (sides[0] == 1) {
                         ends.reverse();
                     }
@@ -186,7 +200,8 @@ impl RowTies {
         }
     }
 
-    /// A missing row with a derived value is not restored without all the sources of that value.
+    /// Ensures that a missing row with a derived value is not restored without all the source rows
+    /// of that value.
     pub(super) fn keep_target_with_sources(&mut self, ledger: &RowLedger, effect: &TriggerEffect) {
         let in_file = |name: &str| ledger.find(name).filter(|table| table.has(Old));
         let (Some(source), Some(target)) = (in_file(&effect.source), in_file(&effect.target))
@@ -204,7 +219,7 @@ impl RowTies {
         self.add(source, ledger.leaving(target, &literal_of(INCOMPLETE), &rows, test));
     }
 
-    /// The sources of one derived value stay together, also if their changes have cancelled out.
+    /// Ties the source rows of one derived value together, even if their changes cancel out.
     pub(super) fn of_shared_value(
         &mut self,
         ledger: &RowLedger,
@@ -243,7 +258,8 @@ impl RowTies {
         }
     }
 
-    /// An index with a condition or an expression is left to fail in the patch.
+    /// Excludes an old row if an excluded row holds its unique value. Partial and expression
+    /// indexes are not handled here, and make the patch fail instead.
     fn of_unique_values(
         &mut self,
         ledger: &RowLedger,
@@ -275,7 +291,8 @@ fn state_of(preview: &Comparison, version: RowVersion) -> &FileSchema {
     [&preview.new, &preview.old][version as usize]
 }
 
-/// Joins each listed row `a` of one table with the listed row `b` that it refers to.
+/// Returns a FROM clause that joins each listed row `a` of one table with the listed row `b` that
+/// it refers to.
 fn linked(
     (table, listed, version, from): TieEnd<'_>,
     (other, its_listed, its_version, to): TieEnd<'_>,
@@ -293,7 +310,8 @@ fn linked(
     )
 }
 
-/// The affinity and the collation of `b` decide, as those of a parent do (SQLite: foreignkeys.html).
+/// Returns the condition that `a` refers to `b`. The affinity and collation of `b` apply, as for a
+/// parent key (SQLite: foreignkeys.html).
 fn refers(from: &[String], to: &[String]) -> String {
     let tests = to.iter().zip(from).map(|(to, from)| format!("b.{to}=+a.{from}"));
     tests.collect::<Vec<_>>().join(" AND ")

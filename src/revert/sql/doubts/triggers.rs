@@ -1,9 +1,11 @@
-//! Decides how the data that triggers write follows the rows that stay.
+//! Decides how trigger-maintained data is kept consistent when `--conflicts` excludes rows.
 //!
-//! If the triggers run in the patch, a sum loses only the share of the proved rows. But the patch
-//! knows only the net change of each row, so it may fire other triggers than the entry did. They
-//! therefore run only if a patch of all rows gives the seen state. Otherwise `ties` keeps their data
-//! together with its sources.
+//! The *patch* reapplies the reverted entry's changes to the excluded rows, in a copy of the wanted
+//! state (before the entry). If triggers run during the patch, a sum is corrected for exactly the
+//! conflict-free rows. But the patch knows only the net change of each row, so it may fire other
+//! triggers than the entry did. Triggers therefore run only if a trial patch of all rows reproduces
+//! the seen state (after the entry). Otherwise `ties` excludes their data together with its source
+//! rows.
 
 use std::path::Path;
 
@@ -18,31 +20,32 @@ use super::ledger::RowLedger;
 use crate::compare::schema::{FileSchema, WriteStatement, WriteVerb};
 use crate::db::dump::literal::quote_name;
 
-/// The relative error that a sum of real numbers may have, because its terms have another order.
+/// The relative error allowed in a floating-point sum whose terms are added in a different order.
 pub(in crate::revert::sql) const ROUNDING_MAX: f64 = 1e-9;
 
 const DELETED: &str = "'a trigger has deleted it with a row that is in doubt'";
 
-/// What the trigger of one table does to another. The names are in lower case.
+/// What a trigger on the table `source` does to the table `target`. Names are in lower case.
 pub(super) struct TriggerEffect {
     pub(super) source: String,
     pub(super) target: String,
     pub(super) kind: EffectKind,
-    /// Quoted columns of the source and of the target, equal in the rows that belong together.
+    /// Quoted columns of the source and of the target, whose values are equal in related rows.
     pub(super) link: Option<[Vec<String>; 2]>,
     pub(super) event: WriteVerb,
 }
 
 #[derive(PartialEq, Eq)]
 pub(super) enum EffectKind {
-    /// It maintains this quoted column.
+    /// The trigger maintains this quoted column.
     Column(String),
-    /// It maintains whole rows.
+    /// The trigger maintains whole rows.
     Rows,
-    /// It writes to a virtual table. That always runs.
+    /// The trigger writes to a virtual table. This always runs during the patch.
     Index,
     Deletes,
-    /// It adds children or the rows of a log. That never runs, because they would get other ids.
+    /// The trigger inserts child rows or log rows. This never runs during the patch, because the
+    /// rows would get different ids.
     Adds,
 }
 
@@ -85,7 +88,8 @@ impl TriggerEffect {
                 add(target, kind, link_of_child(wanted, target, source)?);
             }
         }
-        // All that is done to such a table must be treated alike.
+        // Deletes from a table that also has `Adds` must not run either, so that all writes to it
+        // are treated alike.
         let added: Vec<_> = all
             .iter()
             .filter(|it| it.kind == EffectKind::Adds)
@@ -99,12 +103,14 @@ impl TriggerEffect {
         Ok(all)
     }
 
+    /// Whether this effect runs during the patch, given the result of `are_repeatable`.
     pub(super) fn runs(&self, are_repeatable: bool) -> bool {
         self.kind == EffectKind::Index || are_repeatable && self.kind != EffectKind::Adds
     }
 
-    /// The patch updates a row whose key has passed to another one, and so fires other triggers.
-    /// `own` has the statements of the entry.
+    /// Whether the patch may fail to fire this trigger: it updates a row whose key the entry
+    /// reused, where the entry deleted and inserted. `entry_writes` has the statements of the
+    /// entry.
     pub(super) fn may_be_missed(
         &self,
         plan: &RevertPlan,
@@ -121,7 +127,7 @@ impl TriggerEffect {
             && own.reuse(table, &wanted.columns(&self.source, "pk")?, &[wanted]) != KeyReuse::None)
     }
 
-    /// Whether the entry or a patch may fire it.
+    /// Whether the entry or a patch may fire the trigger.
     pub(super) fn may_fire(&self, plan: &RevertPlan) -> bool {
         let counts = plan.preview.counts(&self.source);
         let rows = match self.event {
@@ -133,7 +139,7 @@ impl TriggerEffect {
     }
 }
 
-/// The columns of `parent` and of `child`, if just one foreign key links them.
+/// Returns the linked columns of `parent` and of `child`, if exactly one foreign key links them.
 fn link_of_child(
     schema: &FileSchema,
     child: &str,
@@ -145,7 +151,8 @@ fn link_of_child(
     Ok(schema.key_of(link)?.map(|to| [to, link.from.clone()]))
 }
 
-/// Whether a patch of all rows lets the triggers write what they wrote. It may write `file`.
+/// Whether a trial patch of all rows makes the triggers write the same data as they did originally.
+/// May overwrite `file`.
 pub(super) fn are_repeatable(
     plan: &RevertPlan,
     effects: &[TriggerEffect],
@@ -191,7 +198,7 @@ pub(super) fn are_repeatable(
             EffectKind::Rows => both("*"),
             _ => both("count(*)"),
         };
-        // The seen state may lack the table or the column.
+        // The seen state may not have the table or the column.
         let Ok(mut differs) = trial.connection.prepare(&format!("SELECT 1 WHERE {test}")) else {
             return Ok(false);
         };
@@ -218,7 +225,8 @@ impl RowLedger {
                 wanted.find("view", &step.target).is_some()
                     || own.clone().any(|it| it.target == step.target && it.runs(are_repeatable))
             };
-            // A view cannot be written without its trigger, and a trigger needs a statement.
+            // Every trigger is created, because a view cannot be written without its trigger.
+            // `SELECT 1` keeps the body from being empty.
             let sql = trigger.reduced(runs);
             let middle = &sql["CREATE".len()..sql.len() - "END".len()];
             self.connection.execute_batch(&format!("CREATE TEMP{middle}SELECT 1; END"))?;
@@ -226,7 +234,8 @@ impl RowLedger {
         Ok(())
     }
 
-    /// Lists the rows that triggers have deleted in the patch, but no mere copies. Returns how many.
+    /// Excludes the rows that triggers have deleted during the patch, unless they are only copies
+    /// of other rows. Returns their number.
     pub(super) fn leave_deleted(&self, effects: &[TriggerEffect]) -> rusqlite::Result<usize> {
         let mut count = 0;
         for table in &self.tables {

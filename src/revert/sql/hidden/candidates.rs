@@ -1,7 +1,11 @@
-//! Picks the later statements that write to the tables of an entry, and says which can run again.
+//! Selects the later statements that write to the tables of a reverted entry, and decides which of
+//! them can be replayed.
 //!
-//! One can if the log has its values, and if it reads only the row that it writes, or the
-//! local past shows which rows it has matched.
+//! A later statement may have had no visible effect because the entry had already made the same
+//! change (a *hidden write*). `replay` detects that by running the statement again on a table that
+//! has only the entry's rows. This is possible if the log has the statement's values, and if the
+//! statement either reads only the row that it writes or the undo log shows which rows it matched.
+//! A statement that may be hidden but cannot be replayed is reported as *uncertain*.
 
 use std::collections::BTreeSet;
 
@@ -24,10 +28,11 @@ use crate::db::part;
 use crate::db::redact;
 use crate::memory;
 
-/// Memory for statements, which is enough for about 100,000. Older ones lose their values.
+/// The memory limit for statements, enough for about 100,000. Older statements lose their values.
 const BYTES_MAX: usize = 24 << 20;
 
-/// Words whose value in a second run may be another. The clock is set, and so is not among them.
+/// Functions and modifiers that may give another value in a replay. The clock is not among them,
+/// because a replay sets it.
 const VOLATILE: [&str; 7] = [
     "random",
     "randomblob",
@@ -38,42 +43,46 @@ const VOLATILE: [&str; 7] = [
     "'utc'",
 ];
 
-/// Collects statements, the newest first.
+/// Collects the later statements, which must be added newest first.
 pub(in crate::revert::sql) struct ReplayCandidates<'p> {
     preview: &'p Comparison,
     matched: &'p mut MatchedRows,
     triggers: Vec<Trigger<'p>>,
-    /// The positions of those that a statement may have fired.
+    /// The indexes in `triggers` of the triggers that a statement may have fired.
     fired: BTreeSet<usize>,
-    /// Whether a revert or a restore has written rows. The history does not say which.
+    /// Whether a later revert or restore has written rows. The history does not show which rows.
     has_own_script: bool,
-    /// Whether the user has said that the rows which took the ids of deleted ones are other rows.
+    /// Whether the user has confirmed with `--new-ids` that rows with the ids of deleted rows are
+    /// different rows.
     gives_new_ids: bool,
     tables: Vec<TableCandidates<'p>>,
     uncertain: StatementList,
     renames: Renames,
-    /// The statements without values so far. A poller repeats one many times.
+    /// The statements seen since the memory limit was reached, without their values. A polling
+    /// client repeats the same statement many times.
     known: BTreeSet<String>,
-    /// The last request that has a failure and no record. The failure may have undone all of it.
+    /// The entry and number of the last request seen that failed without recorded outcomes. The
+    /// failure may have rolled back the whole request.
     failed: Option<(u64, Option<usize>)>,
     bytes: usize,
 }
 
-/// A table of the entry with its later statements.
+/// A table that the entry changed, with the later statements that write to it.
 pub(super) struct TableCandidates<'p> {
     pub(super) changes: &'p TableChanges,
     pub(super) writes: Vec<ReplayCandidate>,
-    /// Whether a statement has inserted rows.
+    /// Whether a later statement has inserted rows.
     pub(super) has_grown: bool,
-    /// Whether the entry's rows have kept their keys, and have stood in for no newer rows.
+    /// Whether the entry's rows have kept their keys, and have not been matched by a later INSERT
+    /// in place of a new row.
     pub(super) is_traced: bool,
-    /// The columns of the statements that found no row, but may have without the entry.
+    /// The columns written by statements that matched no row, but might have without the entry.
     missed: ColumnSet,
     /// The changed columns that `writes` may have set again.
     pub(super) set_again: ColumnSet,
-    /// The columns that may have been set in other rows than a run of `writes` shows.
+    /// The columns that may have been set in other rows than a replay of `writes` shows.
     pub(super) untraced: ColumnSet,
-    /// The columns that were written while they or the table had another name.
+    /// The columns that were written while they or their table had another name.
     written_renamed: ColumnSet,
 }
 
@@ -83,20 +92,21 @@ pub(super) struct ReplayCandidate {
     pub(super) entry: u64,
     pub(super) unix_ms: i64,
     pub(super) sql: String,
-    /// What the client has sent, if `sql` has keys in place of its WHERE clause.
+    /// The original statement, if `sql` has a list of keys in place of its WHERE clause.
     sent: Option<String>,
     pub(super) parameters: Vec<Value>,
-    /// See [`TableChanges::may_hide`]. Any other statement only prepares the rows for such a one.
+    /// See [`TableChanges::may_hide`]. Other statements are replayed only to prepare the rows for
+    /// these.
     pub(super) may_hide: bool,
     matched: RowsMatched,
-    /// The rows that it has counted, if that is known.
+    /// The number of rows that the statement reported, if known.
     rows: Option<u64>,
-    /// Whether it is known to have lasted, and with which values.
+    /// Whether the statement is known to have been committed, and its values are known.
     is_exact: bool,
 }
 
 impl ReplayCandidate {
-    /// The statement, and its values as JSON or nothing.
+    /// Returns the statement and its parameters as JSON, or an empty string if it has none.
     pub(super) fn parts(&self) -> [String; 2] {
         let values = (!self.parameters.is_empty()).then(|| json!(self.parameters).to_string());
         [self.sent.as_ref().unwrap_or(&self.sql).clone(), values.unwrap_or_default()]
@@ -136,20 +146,22 @@ impl<'p> ReplayCandidates<'p> {
         }
     }
 
-    /// Takes note of a text as the history lists it. `later` must know the newer ones.
+    /// Adds an SQL text as listed in the history. `later` must already have all newer texts.
     pub(in crate::revert::sql) fn note(&mut self, change: &LoggedStatement, later: &LaterWrites) {
         let (entry, statements) = (change.entry, change.statements());
         let request = Some((entry, change.request));
         if change.has_failed && !change.is_recorded() {
             self.failed = request;
         }
-        // A rename that was reverted counts too, because writes may have used its name.
+        // A rename that was reverted counts too, because writes may have used the new name in
+        // between.
         for ExecutedStatement { sql, outcome, .. } in &statements {
             if !outcome.is_undone() && StatementClass::of(sql) == StatementClass::Alter {
                 self.renames.note_rename(&tokens_of(sql));
             }
         }
-        // These write only what differs, so nothing of them is hidden.
+        // The scripts of reverts and restores write only what differs, so none of their writes is
+        // hidden.
         if let Some(comment) = change.own_comment() {
             self.has_own_script = true;
             if comment == part::RESTORE_COMMENT && !change.has_failed && !later.is_undone(change) {
@@ -164,7 +176,7 @@ impl<'p> ReplayCandidates<'p> {
             return self.uncertain.add(entry, &format!("(the log lacks a part) {}", change.sql));
         }
         let mut parameters = change.parameters.clone();
-        // Nothing says which of several statements has taken which value.
+        // It is unknown which of several statements used which parameter.
         parameters.retain(|value| statements.len() == 1 && *value != json!([LEFT_OUT]));
         for ExecutedStatement { sql, outcome, rows } in statements.into_iter().rev() {
             if outcome.is_undone() {
@@ -191,7 +203,8 @@ impl<'p> ReplayCandidates<'p> {
         }
     }
 
-    /// Newer writes can make restored rows look as the entry left them. `later` has only those.
+    /// Reports a later restore as uncertain, because newer writes can make the restored rows look
+    /// as the entry left them. `later` has only those newer writes.
     fn note_restore(&mut self, entry: u64, later: &LaterWrites) {
         for TableChanges { table, .. } in self.tables.iter().map(|it| it.changes) {
             let is_spared = |past| has_changed(past, entry, table) == Some(false);
@@ -246,7 +259,8 @@ impl<'p> ReplayCandidates<'p> {
         }
     }
 
-    /// The form in which a statement with a subquery can run again, if it needs to.
+    /// Rewrites a statement with a subquery to select its rows by key. Returns `None` if that is
+    /// unnecessary or impossible.
     fn by_keys(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) -> Option<String> {
         if !write.is_exact || step.verb == WriteVerb::Insert || !has_query(&step.rest) {
             return None;
@@ -259,7 +273,7 @@ impl<'p> ReplayCandidates<'p> {
     }
 
     fn note_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
-        // SQLite counts no rows for a view.
+        // SQLite reports no row count for a view.
         let is_view = self.preview.old.find("view", &step.target).is_some();
         if is_view || write.matched == RowsMatched::Perhaps {
             let fired = self.fired_by(step);
@@ -270,7 +284,8 @@ impl<'p> ReplayCandidates<'p> {
         }
     }
 
-    /// Names a write that may be hidden under another name. Such a one cannot run again.
+    /// Reports a write as uncertain if it may be hidden and used another name for a table or
+    /// column, because it cannot be replayed.
     fn note_renamed(&mut self, write: &ReplayCandidate, renames: &Renames) {
         let tokens = tokens_of(&write.sql);
         let Some(mut step) = WriteStatement::of(&tokens) else { return };
@@ -300,14 +315,16 @@ impl<'p> ReplayCandidates<'p> {
         }
     }
 
-    /// Whether it creates, drops or sets what the entry has, and so may have found nothing to do.
+    /// Whether the statement creates, drops or sets the same thing as the entry, and so may have
+    /// had nothing to do.
     fn repeats_definition(&self, tokens: &[Token<'_>]) -> bool {
         let Some(first) = tokens.first() else { return false };
         if first.is_word("PRAGMA") {
             let is_set = |name| tokens[..tokens.len() - 1].iter().any(|it| it.is_word(name));
             return self.preview.pragmas.iter().any(|(name, _)| is_set(name));
         }
-        // The preview leads from the state after the entry to the one before.
+        // `preview` is the difference from the state after the entry to the state before it, so a
+        // DROP appears as an addition.
         let undone = if first.is_word("DROP") { Change::Added } else { Change::Removed };
         let name = match tokens.splitn(2, |token| token.is_word("EXISTS")).nth(1) {
             Some([_, dot, name, ..]) if dot.is_sign(".") => name_of(name),
@@ -318,8 +335,8 @@ impl<'p> ReplayCandidates<'p> {
         name.is_some_and(|name| all.any(|it| it.name.eq_ignore_ascii_case(&name)))
     }
 
-    /// Whether the entry may hide what a trigger writes. The module `derived`
-    /// handles sums, times, and what triggers make of the rows that the entry changed.
+    /// Whether the entry may hide what a trigger writes. The module `derived` handles sums,
+    /// timestamps, and data that triggers derive from the rows that the entry changed.
     fn has_hidden_write(&self, trigger: &Trigger<'_>) -> bool {
         let changes =
             |name: &str| self.tables.iter().map(|it| it.changes).find(|it| it.table == name);
@@ -342,7 +359,8 @@ impl<'p> ReplayCandidates<'p> {
         })
     }
 
-    /// The positions of the triggers that a statement may fire, also through others.
+    /// Returns the indexes of the triggers that a statement may fire, directly or through other
+    /// triggers.
     fn fired_by(&self, first: &WriteStatement<'_>) -> BTreeSet<usize> {
         let (mut open, mut fired) = (vec![first], BTreeSet::new());
         while let Some(step) = open.pop() {
@@ -357,7 +375,8 @@ impl<'p> ReplayCandidates<'p> {
         fired
     }
 
-    /// Returns the statements to run again, the oldest first, and those that should but cannot.
+    /// Returns each table with its statements to replay, oldest first, and the statements that
+    /// should be replayed but cannot be.
     pub(super) fn finish(
         mut self,
         later: &LaterWrites,
@@ -380,7 +399,8 @@ impl<'p> ReplayCandidates<'p> {
         (tables, self.uncertain)
     }
 
-    /// The columns that triggers, foreign keys or our own scripts may have written since.
+    /// Returns the columns that triggers, foreign key actions, reverts or restores may have written
+    /// since.
     fn written_otherwise(&self, changes: &TableChanges, later: &LaterWrites) -> ColumnSet {
         let has = |table: &str, words: [&str; 2]| {
             let table = self.preview.old.find("table", table);
@@ -407,13 +427,14 @@ impl<'p> ReplayCandidates<'p> {
 }
 
 impl TableCandidates<'_> {
-    /// Whether a row that a run of `writes` loses is certain to be deleted.
+    /// Whether a row that disappears in a replay of `writes` has certainly been deleted.
     pub(super) fn shows_deletions(&self) -> bool {
         let may_err = |it: &ReplayCandidate| self.changes.reads(&tokens_of(&it.sql), &self.missed);
         self.is_traced && !self.writes.iter().any(may_err)
     }
 
-    /// Leaves out the statements at these positions, and those that read what they have written.
+    /// Removes the statements at `indexes` from the replay, along with those that read what they
+    /// wrote.
     pub(super) fn leave_out(&mut self, places: &[usize], uncertain: &mut StatementList) {
         for place in places {
             self.writes[*place].is_exact = false;
@@ -421,8 +442,8 @@ impl TableCandidates<'_> {
         self.choose(ColumnSet::new(), uncertain);
     }
 
-    /// Leaves the statements that must and can run again. `unknown` has the columns whose values
-    /// such a run does not know, and grows with each statement that is left out.
+    /// Keeps only the statements that must and can be replayed. `unknown` has the columns whose
+    /// values the replay does not know, and grows with each statement that is removed.
     fn choose(&mut self, mut unknown: ColumnSet, uncertain: &mut StatementList) {
         let (changes, mut needed) = (self.changes, ColumnSet::new());
         for write in self.writes.iter().filter(|write| write.may_hide) {
@@ -438,7 +459,8 @@ impl TableCandidates<'_> {
             let can_run = write.is_exact && changes.can_replay && !tokens[0].is_word("WITH");
             match unknown_after(&step, changes, &unknown) {
                 Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
-                    // Which row is in its way may depend on values or rows that the run lacks.
+                    // Which existing row an INSERT conflicts with may depend on values or rows that
+                    // the replay does not have.
                     let may_miss = step.verb == WriteVerb::Insert && !unknown.is_subset(&written);
                     if may_miss || step.ignores || changes.resolves_conflicts {
                         self.untraced.extend(set_again.iter().cloned());
@@ -459,7 +481,8 @@ impl TableCandidates<'_> {
     }
 }
 
-/// The columns to which a second run may give other values. `None` if it may find other rows.
+/// Returns the columns to which a replay may give different values, or `None` if it may match
+/// different rows.
 fn unknown_after(
     step: &WriteStatement<'_>,
     changes: &TableChanges,

@@ -1,7 +1,10 @@
-//! Finds the rows that a later statement with a subquery has matched, in the state that it saw.
+//! Rewrites a later statement with a subquery so that a revert can replay it.
 //!
-//! The scratch table of `replay` lacks what a subquery reads. So the keys of those rows take the
-//! place of the WHERE clause, if it would have matched the same rows without the entry.
+//! `replay` runs later statements on a temporary table that has only the reverted entry's rows, so
+//! the data that a subquery reads is missing. This module evaluates the WHERE clause in the
+//! historical state that the statement saw, read from the undo log, and replaces the clause with
+//! the keys of the matched rows. It does so only if the clause would have matched the same rows
+//! without the reverted entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -25,19 +28,21 @@ use crate::db::lexer::{Token, Tokens};
 use crate::db::past::LocalPast;
 use crate::db::redact;
 
-/// Statements that are looked up for one revert. Each opens a state and runs its query again.
+/// The maximum number of statements to rewrite for one revert. Each opens a historical state and
+/// runs its query again.
 const STATEMENTS_MAX: usize = 1000;
 
-/// Memory for the keys of all statements, which is enough for about 100,000.
+/// The memory limit for the keys of all statements, enough for about 100,000.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A query ends after this many of SQLite's instructions, which take about a second.
+/// A query is aborted after this many SQLite instructions, which take about a second.
 const INSTRUCTIONS_MAX: i32 = 50_000_000;
 
-/// These read columns without their names, or depend on the order of rows.
+/// Keywords that read columns without naming them, or that depend on the order of rows.
 const UNREPEATABLE: [&str; 2] = ["natural", "limit"];
 
-/// The answers so far, by entry and statement. A revert reads the history three times.
+/// Caches the rewritten statements by entry and SQL, because a revert reads the history three
+/// times.
 #[derive(Default)]
 pub(in crate::revert::sql) struct MatchedRows {
     pub(in crate::revert::sql) past: Option<LocalPast>,
@@ -54,7 +59,8 @@ pub(super) struct FilteredWrite<'w> {
 }
 
 impl MatchedRows {
-    /// The statement with keys in place of its WHERE clause. It takes the same parameters.
+    /// Returns the statement with keys in place of its WHERE clause, or `None` if that is not
+    /// possible. The result accepts the same parameters.
     pub(super) fn by_keys(&mut self, asked: &FilteredWrite<'_>) -> Option<String> {
         let name = (asked.write.entry, asked.write.parts().concat());
         if let Some(known) = self.known.get(&name) {
@@ -92,14 +98,15 @@ impl FilteredWrite<'_> {
         let shape = &self.target.shape;
         let key = shape.key.iter().map(|part| format!("{}{}", part.column, part.collate));
         let key = key.collect::<Vec<_>>().join(",");
-        // The variables before the filter stay, so that each keeps its number.
+        // The variables before the filter are kept, so that every variable keeps its number.
         let variables = head_tokens.iter().filter(|token| redact::is_variable(**token));
         let variables = variables.map(|token| token.text).collect::<Vec<_>>().join(",");
         let query = format!(
             "SELECT {key} FROM {} WHERE (0 IN ({variables}) OR 1) AND ({filter}\n)",
             shape.name
         );
-        // The time has moved on since the statement ran.
+        // A filter that reads the clock cannot be repeated, because time has passed since the
+        // statement ran.
         let keys_of = |query: &str| {
             let (keys, has_read_clock) = clock_reads::observe(|| self.keys(&state, query));
             keys.filter(|_| !has_read_clock)
@@ -111,8 +118,8 @@ impl FilteredWrite<'_> {
             .then(|| format!("{head} WHERE ({key}) IN (VALUES{})", Vec::from_iter(keys).join(",")))
     }
 
-    /// The rows that it has counted, unless an earlier statement of its entry may have written to
-    /// one of the tables in `read`.
+    /// Returns the number of rows that the statement reported, unless an earlier statement of its
+    /// entry may have written to one of the tables in `read`.
     fn count_if_first(
         &self,
         changes: &[LoggedStatement],
@@ -144,8 +151,9 @@ impl FilteredWrite<'_> {
         statements[place].1.rows.filter(|_| is_first && !earlier.any(LoggedStatement::is_partial))
     }
 
-    /// A WITH clause that gives the tables in `read` their deleted rows back, or nothing if they
-    /// have none. `None` if the filter may read another change of the entry.
+    /// Returns a WITH clause that adds the rows deleted by the reverted entry back to the tables in
+    /// `read`, or an empty string if there are none. Returns `None` if the filter may read any
+    /// other change of the entry.
     fn without_entry(
         &self,
         filter: &[Token<'_>],
@@ -154,7 +162,8 @@ impl FilteredWrite<'_> {
     ) -> Option<String> {
         let mut tables = Vec::new();
         for table in read.iter().filter_map(|name| state.find("table", name)) {
-            // Its names may have passed to other columns, and an index follows other tables.
+            // In a redefined table, names may refer to other columns, and a virtual table depends
+            // on other tables.
             if table.module.is_some()
                 || self.preview.old.find("table", &table.name)?.sql != table.sql
             {
@@ -186,7 +195,7 @@ impl FilteredWrite<'_> {
         for (side, name) in [(&self.preview.new, "wanted"), (&self.preview.old, "seen")] {
             compare::attach(&state.connection, Path::new(side.connection.path()?), name).ok()?;
         }
-        // A name with its schema means the table itself.
+        // A name qualified with `main` would bypass the WITH clause.
         (!read.contains("main")).then(|| format!("WITH {} ", tables.join(",")))
     }
 
@@ -200,7 +209,7 @@ impl FilteredWrite<'_> {
         while let Some(row) = rows.next().ok()? {
             let key = values(row).into_iter().map(literal_of).collect::<Vec<_>>().join(",");
             bytes += key.len();
-            // A key comes twice if a newer row has taken that of a deleted one.
+            // A key occurs twice if a newer row has reused the key of a deleted row.
             if bytes > BYTES_MAX || !keys.insert(format!("({key})")) {
                 return None;
             }
@@ -209,7 +218,7 @@ impl FilteredWrite<'_> {
     }
 }
 
-/// Whether the result of a filter depends only on the columns that it names, and on the clock.
+/// Whether the result of a filter depends only on the columns that it mentions, and on the clock.
 fn is_repeatable(filter: &[Token<'_>]) -> bool {
     let is_any = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
     let reads_more = |pair: &[Token<'_>]| {

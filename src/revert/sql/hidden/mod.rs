@@ -1,20 +1,24 @@
-//! Finds later writes that changed nothing, because the reverted entry had done their work already.
+//! Finds *hidden writes*: later statements that changed nothing because the reverted entry had
+//! already done their work.
 //!
-//! After `UPDATE users SET active=0`, the intended statement with its WHERE changes no byte. After
-//! a DELETE of all rows, it finds none. Only the history has such statements. A value that one has
-//! set again stays. A statement whose effect is not certain is named, and the revert refuses.
+//! After a mistaken `UPDATE users SET active=0`, the intended statement with its WHERE clause
+//! changes no byte. After a DELETE of all rows, the intended DELETE finds no row. Comparing
+//! database states cannot reveal such statements, so a plain revert would silently undo them. Only
+//! the history (the statements recorded in the log) has them.
 //!
-//! A statement that the log has only in part is named too.
+//! This module replays the later statements with and without the entry, and compares the results.
+//! The revert keeps a value that a later statement has set again. If a statement's effect is
+//! uncertain, or the log has only part of it, the revert is refused and lists that statement.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `table_changes` | what the entry did to a table, and which statements that may hide |
-//! | `candidates` | picks the statements from the history, and says which can run again |
-//! | `matched_rows` | the rows that a statement with a subquery has matched |
-//! | `renames` | the other names under which a statement may have written |
-//! | `replay` | runs them on the entry's rows, with the entry and without it |
+//! | `candidates` | selects statements from the history, and decides which can be replayed |
+//! | `matched_rows` | finds the rows that a statement with a subquery matched |
+//! | `renames` | tracks the other names under which a statement may have written |
+//! | `replay` | replays the statements on the entry's rows, with and without the entry |
 //! | `running` | runs statements, and finds the rows that they touch |
-//! | `origins` | what those runs show of a value: it was set, added to or computed |
+//! | `origins` | classifies a later value as set, added to or computed |
 
 mod candidates;
 mod matched_rows;
@@ -40,42 +44,46 @@ use crate::compare::Comparison;
 use candidates::ReplayCandidate;
 use origins::ReplayedColumn;
 
-/// Characters shown of a statement. `quorlite history` has the rest.
+/// The number of characters shown of a statement. `quorlite history` shows the rest.
 const CHARACTERS_MAX: usize = 200;
 
-/// Memory for whole statements, which is enough for about 20,000. Further ones are shortened.
+/// The memory limit for complete statements, enough for about 20,000. Further statements are
+/// shortened.
 const BYTES_MAX: usize = 4 << 20;
 
-/// What the later statements mean for a revert.
+/// The result of analysing the later statements for a revert.
 #[derive(Default)]
 pub(super) struct HiddenWrites {
     /// The statements whose effect the revert may undo.
     pub(super) uncertain: StatementList,
-    /// Those whose values stay.
+    /// The statements whose values the revert keeps.
     pub(super) preserved: StatementList,
     kept: Vec<PreservedColumn>,
-    /// The rows that the uncertain statements have written: the table, the reason, and the labels as a
-    /// JSON array.
+    /// The rows that the uncertain statements have written, as the table, the reason, and a JSON
+    /// array of row labels.
     pub(super) doubted: Vec<(String, String, Vec<u8>)>,
-    /// By table and quoted column, in lower case.
+    /// The replay results, by table and quoted column, both in lower case.
     pub(super) replayed: BTreeMap<(String, String), ReplayedColumn>,
     /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
     deleted: BTreeMap<String, TempTableSql>,
-    /// The tables whose rows have kept their keys, and have stood in for no newer rows.
+    /// The tables whose rows have kept their keys, and have not been matched by a later INSERT in
+    /// place of a new row.
     pub(super) traced: BTreeSet<String>,
-    /// The keys of the entry's rows that were deleted, and would not exist without it either.
+    /// By table, the keys of the entry's rows that were deleted since, and would not exist without
+    /// the entry either.
     ended: BTreeMap<String, TempTableSql>,
 }
 
-/// Statements with their parameters as JSON or nothing, each with its entries.
+/// A set of statements, each as its SQL and its JSON parameters (or an empty string), with the
+/// entries that contain it.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct StatementList {
     entries: BTreeMap<[String; 2], BTreeSet<u64>>,
     bytes: usize,
 }
 
-/// The values of one quoted column that stay, each behind the key of its row. A last column says
-/// whether the later statement may only have saved the wrong value again.
+/// The values of one quoted column that the revert keeps. Each of `rows` has a row's key, the
+/// value, and a flag for whether the later statement may merely have written the wrong value back.
 #[derive(PartialEq, Eq)]
 struct PreservedColumn {
     table: String,
@@ -83,8 +91,8 @@ struct PreservedColumn {
     rows: TempTableSql,
 }
 
-/// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that makes
-/// it.
+/// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that creates
+/// and fills it.
 #[derive(Clone, PartialEq, Eq)]
 struct TempTableSql {
     name: String,
@@ -92,7 +100,7 @@ struct TempTableSql {
 }
 
 impl HiddenWrites {
-    /// Analyzes the statements. `scratch` names a file that may be written.
+    /// Analyses the candidate statements. `temp_file` may be overwritten.
     pub(super) fn find(
         candidates: ReplayCandidates<'_>,
         later: &LaterWrites,
@@ -110,7 +118,7 @@ impl HiddenWrites {
         Ok(hidden)
     }
 
-    /// Lets the revert set back the values that were set again.
+    /// Makes the revert also reset the values that later statements have set again.
     pub(super) fn keep_nothing(&mut self) {
         (self.kept, self.preserved) = (Vec::new(), StatementList::default());
     }
@@ -119,8 +127,9 @@ impl HiddenWrites {
         self.kept == other.kept && self.has_ended_rows() == other.has_ended_rows()
     }
 
-    /// Puts the values that stay into the rows before the entry, as if it had not changed them.
-    /// Returns their columns, each with a condition for the rows `s` that may only have been saved.
+    /// Writes the preserved values into `gone`, the staged rows from before the entry, as if the
+    /// entry had not changed them. Returns their columns, each with a condition for the rows `s` in
+    /// which the wrong value may merely have been written back.
     pub(super) fn keep(
         &self,
         table: &str,
@@ -154,15 +163,16 @@ impl HiddenWrites {
         !self.ended.is_empty()
     }
 
-    /// Writes a table with the keys of `ended`, if there are any, and returns its name.
+    /// Writes a temporary table with the keys in `ended` for `table`, and returns its name, or
+    /// `None` if there are none.
     pub(super) fn write_ended(&self, table: &str, out: &mut dyn Write) -> io::Result<Option<&str>> {
         let Some(keys) = self.ended.get(table) else { return Ok(None) };
         out.write_all(&keys.sql)?;
         Ok(Some(&keys.name))
     }
 
-    /// An SQL condition that holds if a later statement has deleted the row `s`, and another may
-    /// have put it back.
+    /// Returns an SQL condition that holds if a later statement deleted the row `s` and another may
+    /// have reinserted it, or `None` if there is no such row.
     pub(super) fn was_deleted(
         &self,
         table: &str,
@@ -204,7 +214,7 @@ impl StatementList {
         self.entries.is_empty()
     }
 
-    /// The entry, the SQL and the parameters of each, the oldest first.
+    /// Returns the entry, SQL and parameters of each statement, oldest first.
     pub(super) fn in_order(&self) -> BTreeSet<(i64, &str, &str)> {
         let all = self.entries.iter().flat_map(|([sql, values], entries)| {
             entries.iter().map(|entry| (entry.cast_signed(), sql.trim(), values.as_str()))
@@ -212,7 +222,7 @@ impl StatementList {
         all.collect()
     }
 
-    /// One line for each text with its newest entry, the oldest first.
+    /// Returns one line for each distinct statement with its newest entry, oldest first.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut newest = BTreeMap::<String, u64>::new();
         for (parts, entries) in &self.entries {

@@ -1,59 +1,63 @@
-//! Says where the later values of a column come from: whether they were set, added to or computed.
+//! Classifies the later values of a column that the reverted entry changed: set, added to or
+//! computed.
 //!
-//! That may differ from row to row. Only the two runs of `replay` can tell those rows apart.
+//! The class decides how a revert merges the value. Suppose that the entry changed `n` from 10
+//! to 100. A later `n = n - 1` is `Added`, and reverts to 9. `n = 50` is `Set`, and does not depend
+//! on the entry. `n = n * 2` is `Computed` from the wrong value. The class may differ from row to
+//! row, and only the two runs of `replay`, with and without the entry, can distinguish those rows.
 
 use std::io::{self, Write};
 
 use super::super::staging::{differs, staged};
 use super::TempTableSql;
 
-/// The relative error that a sum of real numbers may have, because its terms have another order.
+/// The relative error allowed in a floating-point sum whose terms are added in a different order.
 const ROUNDING_MAX: f64 = 1e-12;
 
 /// Where the later values of a column that the entry changed come from.
 #[derive(Clone, PartialEq, Eq)]
 pub(in crate::revert::sql) enum Origins {
-    /// None depends on the entry.
+    /// No later value depends on the entry.
     Set,
     ByRow(RowOrigins),
-    /// Some may depend on the entry, and nothing shows which.
+    /// Some values may depend on the entry, but it is unknown which.
     Unknown,
 }
 
-/// The keys of rows, each with its [`Origin`]. It leaves out [`Origin::Added`], so that further
-/// additions do not outdate a script.
+/// The keys of rows, each with its [`Origin`]. Rows with [`Origin::Added`] are omitted, so that
+/// further additions do not invalidate a script.
 #[derive(Clone, PartialEq, Eq)]
 pub(in crate::revert::sql) struct RowOrigins(pub(super) TempTableSql);
 
-/// Where the value of one row comes from. SQL has it as a number.
+/// Where the value in one row comes from. Represented as a number in SQL.
 #[derive(Clone, Copy)]
 pub(in crate::revert::sql) enum Origin {
-    /// It is the value that the entry left, and what was added since.
+    /// The value that the entry left, plus later additions.
     Added,
-    /// It would be the same without the entry.
+    /// The value would be the same without the entry.
     Set,
-    /// It would be another without the entry, and no addition gives that.
+    /// The value would be different without the entry, in a way that no addition explains.
     Computed,
     Unknown,
 }
 
-/// What the two runs show of a column that later statements have set.
+/// What the two replays show about a column that later statements have set.
 pub(in crate::revert::sql) struct ReplayedColumn {
-    /// Whether a later value would be another without the entry.
+    /// Whether any later value would be different without the entry.
     pub(in crate::revert::sql) depends_on_entry: bool,
-    /// `None` if the runs lack a write that is no addition.
+    /// `None` if the replays omit a write that is not an addition.
     pub(in crate::revert::sql) rows: Option<RowOrigins>,
 }
 
 impl Origin {
-    /// An SQL condition that holds if the expression `origin` is this one.
+    /// Returns an SQL condition that holds if the expression `origin` evaluates to this origin.
     pub(in crate::revert::sql) fn is(self, origin: &str) -> String {
         format!("({origin}={})", self as u8)
     }
 
-    /// An expression for the origin of a value. `old` is from before the entry, and `new` from
-    /// after it. `real` is from the run with the entry, and `meant` from the one without it.
-    /// `is_lost` holds if a run ends without the row.
+    /// Returns an SQL expression for the origin of a value. `old` is the value before the entry and
+    /// `new` the value after it. `real` comes from the replay with the entry, and `meant` from the
+    /// replay without it. `is_lost` holds if either replay ends without the row.
     pub(super) fn expression([old, new, real, meant]: [&str; 4], is_lost: &str) -> String {
         let [added, set, computed, unknown] =
             [Self::Added, Self::Set, Self::Computed, Self::Unknown].map(|it| it as u8);
@@ -69,7 +73,8 @@ impl Origin {
 }
 
 impl RowOrigins {
-    /// Writes its table. Returns an expression for the origin of the row with this `key`.
+    /// Writes the temporary table of origins, and returns an SQL expression for the origin of the
+    /// row with `key`.
     pub(in crate::revert::sql) fn write(
         &self,
         key: &[String],

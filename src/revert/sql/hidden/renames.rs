@@ -1,8 +1,9 @@
-//! The other names that tables and columns have had since the entry.
+//! Tracks the other names that tables and columns have had since the reverted entry.
 //!
-//! The history comes with the newest statement first, so a write is read before the rename that
-//! explains it. Writes therefore wait here. The order of renames is ignored, which may name a
-//! statement too many, but none too few.
+//! A later statement may write to the entry's rows under a new name, and `candidates` must still
+//! recognise it. The history is read newest first, so a write is seen before the rename that
+//! explains it. Writes are therefore buffered here until all renames are known. The order of
+//! renames is ignored, which may report a statement unnecessarily but never misses one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +14,17 @@ use crate::db::dump::literal::quote_name;
 use crate::db::lexer::Token;
 use crate::db::redact;
 
-/// Memory for writes with their values, which is more than anyone reads. Older ones lose them.
+/// The memory limit for writes with their values, which is more output than anyone reads. Older
+/// writes lose their values.
 const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Renames {
-    /// The old and the new name.
+    /// The renamed tables, as pairs of the old and the new name.
     tables: Vec<[String; 2]>,
-    /// The same, quoted, for each name of a table.
+    /// The renamed columns by table name, as quoted pairs of the old and the new name.
     columns: BTreeMap<String, Vec<[String; 2]>>,
-    /// The newest write with each text.
+    /// The newest write for each distinct SQL text and parameters.
     writes: BTreeMap<String, ReplayCandidate>,
     bytes: usize,
 }
@@ -54,12 +56,12 @@ impl Renames {
         self.writes.values()
     }
 
-    /// All names of a table, with this one.
+    /// Returns all names that `table` has had, including this one.
     pub(super) fn table_names(&self, table: &str) -> BTreeSet<String> {
         linked(table, &self.tables)
     }
 
-    /// The columns of the entry's table for which one of the `used` names is another name.
+    /// Returns the columns of the entry's table that appear in `used` under another name.
     pub(super) fn columns_behind(&self, changes: &TableChanges, used: &ColumnSet) -> ColumnSet {
         let tables = self.table_names(&changes.table);
         let pairs = tables.iter().filter_map(|table| self.columns.get(table));
@@ -70,7 +72,7 @@ impl Renames {
     }
 }
 
-/// The names that renames connect with this one, in either direction.
+/// Returns the names that renames connect with `name`, in either direction.
 fn linked(name: &str, pairs: &[[String; 2]]) -> BTreeSet<String> {
     let mut all = BTreeSet::from([name.to_owned()]);
     while let Some(pair) = pairs.iter().find(|[old, new]| all.contains(old) != all.contains(new)) {

@@ -1,11 +1,14 @@
-//! Runs later statements again, on a scratch table that has only the rows of the entry.
+//! Replays the statements that followed a reverted entry, to find effects that the entry has
+//! hidden.
 //!
-//! The first run begins with the rows after the entry, and so shows what has happened. The second
-//! begins with those before it, and shows what would have happened without the entry. An effect
-//! that only the second has is hidden.
+//! The statements run twice on a temporary table that has only the rows that the entry changed. The
+//! first run starts from the rows after the entry, and so reproduces what happened. The second
+//! starts from the rows before the entry, and shows what would have happened without it. An effect
+//! that appears only in the second run is *hidden*, and the revert must either preserve it or
+//! report the statement.
 //!
 //! In the SQL, `g` is a row before the entry, `s` is that row after it, `r` is the result of the
-//! first run, and `l` is the row in the scratch table.
+//! first run, and `l` is the row in the temporary table.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -28,13 +31,13 @@ use crate::db::dump::literal::quote_name;
 use crate::db::lexer;
 use crate::os::fs::File;
 
-/// Staging tables with the rows before and after the entry. Their column `other` links a changed
-/// row.
+/// The staging tables with the rows before (`GONE`) and after (`MADE`) the entry. Their column
+/// `other` links the two versions of an updated row.
 const GONE: &str = "quorlite_gone";
 const MADE: &str = "quorlite_made";
 
-/// Attempts for one table. Leaving out a statement seldom makes another fail, and each attempt
-/// copies the entry's rows.
+/// The maximum number of attempts for one table. Removing a failed statement seldom makes another
+/// fail, and each attempt copies the entry's rows.
 const ATTEMPTS_MAX: usize = 4;
 
 struct ScratchReplay<'r> {
@@ -42,11 +45,12 @@ struct ScratchReplay<'r> {
     shape: &'r TableShape,
     preview: &'r Comparison,
     applier: Applier,
-    /// Begins the names of its tables in the script.
+    /// The prefix for the names of this replay's temporary tables in the revert script.
     prefix: String,
 }
 
-/// Adds to `hidden` what the statements of the table with this `number` mean.
+/// Replays the statements of `table`, and adds the results to `hidden`. `number` makes the names of
+/// its temporary tables unique.
 pub(super) fn analyze(
     table: &mut TableCandidates<'_>,
     number: usize,
@@ -118,12 +122,13 @@ impl<'r> ScratchReplay<'r> {
         Ok(())
     }
 
-    /// Also names each INSERT that meets a row which the entry has inserted.
+    /// Performs the first run, and returns the indexes of the statements that failed. Also reports
+    /// each INSERT that collides with a row that the entry inserted.
     fn run_with_entry(&mut self, hidden: &mut HiddenWrites) -> Result<Vec<usize>, RevertError> {
         let (shape, mut steps) = (self.shape, "SELECT 1;".to_owned());
         for (number, parts) in self.unique_keys()?.iter().enumerate() {
             let (mut columns, mut test) = ("other".to_owned(), "other ISNULL".to_owned());
-            // An expression is left out, so more rows seem to be in the way than are.
+            // Expressions in an index are ignored, which may report more collisions than there are.
             for KeyPart { column, collate } in parts {
                 let Some(at) = shape.position(column) else { continue };
                 columns += &format!(",c{at}{collate}");
@@ -155,7 +160,8 @@ impl<'r> ScratchReplay<'r> {
         Ok(failed)
     }
 
-    /// Also notes which statements write which rows.
+    /// Performs the second run, and returns the indexes of the statements that failed. Also records
+    /// which statements write which rows.
     fn run_without_entry(&mut self) -> Result<Vec<usize>, RevertError> {
         let trigger = |(event, row)| {
             let mut key = self.shape.key_of(&self.shape.values(row));
@@ -175,8 +181,8 @@ impl<'r> ScratchReplay<'r> {
         self.run(GONE, &triggers.concat())
     }
 
-    /// Runs all statements on the rows of a staging table. Returns the positions of those that
-    /// cannot run.
+    /// Runs all statements on the rows of a staging table. Returns the indexes of those that cannot
+    /// run.
     fn run(&mut self, stage: &str, triggers: &str) -> Result<Vec<usize>, RevertError> {
         for index in self.plain_indexes() {
             self.execute(&format!("DROP INDEX {}", quote_name(&index.name)))?;
@@ -202,7 +208,8 @@ impl<'r> ScratchReplay<'r> {
         run_all(&mut self.applier, &self.table.writes)
     }
 
-    /// They only make the statements faster, and are cheaper to build than to maintain.
+    /// Returns the table's non-unique indexes. They only speed up the statements, and are cheaper
+    /// to build after loading the rows than to maintain.
     fn plain_indexes(&self) -> impl Iterator<Item = &'r SchemaObject> + use<'r> {
         let table = &self.table.changes.table;
         self.preview
@@ -212,7 +219,8 @@ impl<'r> ScratchReplay<'r> {
             .filter(move |it| it.kind == "index" && it.owner == *table && !it.has_word("unique"))
     }
 
-    /// Names the statements that would have changed a deleted row, or deleted a changed one.
+    /// Reports the statements that, without the entry, would have changed a row that it deleted or
+    /// deleted a row that it changed.
     fn analyze_rows(&mut self, hidden: &mut HiddenWrites) -> rusqlite::Result<()> {
         let found = format!("SELECT 1 FROM {} l WHERE {}", self.shape.name, self.is_row_of("g."));
         let is_intact = same(&self.values("g."), &self.shape.values("l"));
@@ -223,7 +231,8 @@ impl<'r> ScratchReplay<'r> {
         self.list_statements(&writers_of(&rows), &mut hidden.uncertain)
     }
 
-    /// Finds the rows that the entry updated or inserted, and that neither run ends with.
+    /// Finds the rows that the entry updated or inserted, and that are gone at the end of both
+    /// runs.
     fn analyze_deletions(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
         let (shape, changes) = (self.shape, self.table.changes);
         if shape.key.is_empty() || !self.table.shows_deletions() {
@@ -245,7 +254,7 @@ impl<'r> ScratchReplay<'r> {
         Ok(())
     }
 
-    /// Analyzes the values that the entry changed, and later statements too.
+    /// Classifies the values that both the entry and later statements changed.
     fn analyze_origins(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
         let (shape, table) = (self.shape, self.table);
         let Some(first) = shape.key.first() else { return Ok(()) };
@@ -278,7 +287,8 @@ impl<'r> ScratchReplay<'r> {
         Ok(())
     }
 
-    /// Analyzes the values that the entry changed, and that still look as it left them.
+    /// Analyses the values that the entry changed and that still look as it left them.
+    /// `has_untouched` is true if the entry also updated rows that are not part of the replay.
     fn analyze_columns(
         &mut self,
         has_untouched: bool,
@@ -291,7 +301,8 @@ impl<'r> ScratchReplay<'r> {
             shape.name,
             self.is_row_of("g.")
         );
-        // A second run of the mistake sets all its values again. To keep them would revert nothing.
+        // Repeating the mistaken statement sets all its values again, and keeping them would revert
+        // nothing.
         let is_repeated = same(&self.values("r."), &shape.values("l"));
         let is_rerun = !has_untouched && !self.has(&format!("{pairs} WHERE NOT {is_repeated}"))?;
         for column in &table.set_again {
@@ -322,7 +333,8 @@ impl<'r> ScratchReplay<'r> {
         Ok(())
     }
 
-    /// An SQL condition that holds if a statement may have saved the row `g` as it was read.
+    /// Returns an SQL condition that holds if a statement may have written the row `g` back as it
+    /// was read.
     fn was_saved(&self) -> String {
         let saves = |at: &usize| {
             let tokens = tokens_of(&self.table.writes[*at].sql);
@@ -333,7 +345,7 @@ impl<'r> ScratchReplay<'r> {
         format!("g.rowid IN (SELECT gone FROM quorlite_touched WHERE statement IN ({saving}))")
     }
 
-    /// Notes that the rows `s` of `rows`, the rest of a query, are in doubt.
+    /// Records the rows `s` of `rows` (the part of a query after FROM) as conflicting.
     fn doubt(&mut self, rows: &str, why: &str, hidden: &mut HiddenWrites) -> rusqlite::Result<()> {
         let sql = format!(
             "SELECT json_group_array({}) FROM {rows}",
@@ -348,7 +360,8 @@ impl<'r> ScratchReplay<'r> {
         Ok(())
     }
 
-    /// Whether a trigger may derive data from a column. The revert takes all of that data back.
+    /// Whether a trigger may derive data from a column. The revert undoes all such data, so the
+    /// column's value cannot be kept.
     fn has_trigger_on(&self, column: &str) -> bool {
         let (changes, column) = (self.table.changes, ColumnSet::from([column.to_owned()]));
         let mut triggers = self.preview.old.triggers().map(|trigger| trigger.object);
@@ -381,14 +394,14 @@ impl<'r> ScratchReplay<'r> {
         staged(prefix, self.shape.columns.len())
     }
 
-    /// The key of a staged row with its collations, or else its row id.
+    /// Returns the key of a staged row with its collations, or its row id if there is no key.
     fn staged_key(&self, prefix: &str) -> String {
         let parts = self.shape.key_of(&self.values(prefix)).into_iter().zip(&self.shape.key);
         let key: Vec<_> = parts.map(|(value, part)| value + &part.collate).collect();
         if key.is_empty() { format!("{prefix}id") } else { key.join(",") }
     }
 
-    /// An SQL condition that holds if `l` is the staged row.
+    /// Returns an SQL condition that holds if `l` is the staged row with this alias `prefix`.
     fn is_row_of(&self, prefix: &str) -> String {
         if self.shape.key.is_empty() {
             return format!("{}={prefix}id", self.shape.id("l"));
@@ -400,12 +413,12 @@ impl<'r> ScratchReplay<'r> {
         self.applier.as_trusted(|scratch| scratch.execute_batch(sql))
     }
 
-    /// `rows` is the rest of a query.
+    /// Whether `rows`, the part of a query after FROM, selects any row.
     fn has(&mut self, rows: &str) -> rusqlite::Result<bool> {
         self.applier.as_trusted(|it| it.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([]))
     }
 
-    /// Adds the statements whose numbers a query gives.
+    /// Adds the statements whose indexes `query` returns to `statements`, if they may be hidden.
     fn list_statements(&mut self, query: &str, named: &mut StatementList) -> rusqlite::Result<()> {
         self.applier.as_trusted(|scratch| {
             for number in scratch.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
@@ -418,7 +431,7 @@ impl<'r> ScratchReplay<'r> {
         })
     }
 
-    /// Copies `values` of `rows` for the script.
+    /// Exports `values` from `rows` as a temporary table of the revert script.
     fn export_rows(
         &mut self,
         purpose: &str,
@@ -435,7 +448,7 @@ impl<'r> ScratchReplay<'r> {
     }
 }
 
-/// Copies the rows that only this state has into a staging table.
+/// Copies the rows that exist only in `state` into a staging table.
 fn fill(
     stage: &str,
     shape: &TableShape,
@@ -454,7 +467,7 @@ fn fill(
     transaction.commit()
 }
 
-/// A query for the statements that have written one of the rows `g` in the second run.
+/// Returns a query for the statements that wrote any of the rows `g` in the second run.
 fn writers_of(rows: &str) -> String {
     format!(
         "SELECT DISTINCT statement FROM quorlite_touched WHERE gone IN (SELECT g.rowid FROM {rows})"

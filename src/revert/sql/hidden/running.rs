@@ -1,5 +1,9 @@
-//! Runs later statements in a scratch database, and finds the few rows of a large entry that they
-//! touch.
+//! Runs the statements that followed a reverted entry in a temporary database, on behalf of
+//! `replay`.
+//!
+//! Each statement runs with the clock set to its original time. For a large entry, `touched_rows`
+//! first finds the few rows that the statements write, so that the replay does not have to copy all
+//! the entry's rows.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,29 +25,31 @@ use crate::db::rehearse;
 use crate::db::virtual_file::{self, ScratchCopy};
 use crate::raft::EntryId;
 
-/// Statements that may share a transaction. A commit costs more than a small statement.
+/// The number of statements that may share a transaction, because a commit costs more than a small
+/// statement.
 const STATEMENTS_AT_ONCE: usize = 256;
 
-/// Running a statement twice more costs about as much as copying and comparing so many rows. The
-/// unit tests compare both ways on small tables.
+/// Running a statement two more times costs about as much as copying and comparing this many rows.
+/// It is 0 in unit tests, so that they compare both methods on small tables.
 const ROWS_PER_STATEMENT: u64 = if cfg!(test) { 0 } else { 10 };
 
-/// Below this, all rows take less time than opening two more databases.
+/// Replaying fewer rows than this takes less time than opening two more databases.
 const ROWS_MIN: u64 = if cfg!(test) { 0 } else { 2_000 };
 
-/// Values in the list of touched keys. Compiled, they take about 2 MB.
+/// The maximum number of values in the list of touched keys. Compiled, they take about 2 MB.
 const KEY_VALUES_MAX: usize = 10_000;
 
-/// Opens a database for [`run_all`]. Its table `quorlite_running` has the statement's position.
+/// Opens a database for [`run_all`]. Its table `quorlite_running` holds the index of the running
+/// statement.
 pub(super) fn open(path: &Path) -> Result<Applier, RevertError> {
     let mut applier = rehearse::open_scratch(path, false).map_err(io::Error::other)?;
-    // A statement may write all rows, so the journal is too large for memory.
+    // A statement may write every row, so the journal may be too large for memory.
     let sql = "PRAGMA journal_mode=DELETE; CREATE TABLE quorlite_running AS SELECT 0 statement";
     applier.as_trusted(|it| it.execute_batch(sql))?;
     Ok(applier)
 }
 
-/// Returns the positions of the statements that cannot run.
+/// Runs `writes` in order, and returns the indexes of those that cannot run.
 pub(super) fn run_all(
     applier: &mut Applier,
     writes: &[ReplayCandidate],
@@ -70,8 +76,9 @@ pub(super) fn run_all(
     Ok(failed)
 }
 
-/// Runs the statements on views of the two states, which copies nothing. Returns the rows that they
-/// write in either, unless those may be all that the entry has updated.
+/// Runs the statements on copy-on-write views of the states before and after the entry, and returns
+/// a filter for the rows that they write in either. Returns `None` if that is not worthwhile or
+/// possible, or if those rows may include all that the entry updated.
 pub(super) fn touched_rows(
     table: &TableCandidates<'_>,
     (preview, states): (&Comparison, &[PathBuf; 2]),
@@ -79,7 +86,7 @@ pub(super) fn touched_rows(
 ) -> Result<Option<RowFilter>, RevertError> {
     let TableCandidates { changes, writes, .. } = table;
     let (shape, counts) = (&changes.shape, preview.counts(&changes.table));
-    // Other statements depend on rows that they do not write.
+    // Any other statement depends on rows that it does not write.
     let is_plain = |write: &ReplayCandidate| {
         WriteStatement::of(&tokens_of(&write.sql))
             .is_some_and(|it| it.verb != WriteVerb::Insert && !it.ignores && !it.replaces)
@@ -133,7 +140,7 @@ pub(super) fn touched_rows(
     Ok(Some(RowFilter::new(&key, &Vec::from_iter(keys))))
 }
 
-/// The request that runs a statement at the time of its entry.
+/// Builds the request that runs a statement at the time of its entry.
 fn batch_of((number, write): (usize, &ReplayCandidate)) -> Option<(Stamp, Batch)> {
     let text = [vec![json!(write.sql)], write.parameters.clone()].concat();
     let request = json!([["UPDATE quorlite_running SET statement=?", number], text]);

@@ -1,4 +1,9 @@
-//! What an entry did to one table, and which later statements that may hide, by their words alone.
+//! Summarises what a reverted entry did to one table, and which later statements that may hide.
+//!
+//! A later statement is *hidden* if the entry masked its effect, for example because the entry had
+//! already set the same value or deleted the rows that it would have matched. The checks here look
+//! only at a statement's tokens, and err towards "may be hidden". `replay` then runs those
+//! statements to find out.
 
 use std::collections::BTreeSet;
 
@@ -11,31 +16,31 @@ use crate::db::dump::RowStorage;
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token};
 
-/// Quoted names of columns, in lower case.
+/// Quoted column names, in lower case.
 pub(super) type ColumnSet = BTreeSet<String>;
 
 /// The changes of an entry to a table that exists before and after it.
 pub(in crate::revert::sql) struct TableChanges {
-    /// In lower case.
+    /// The table's name, in lower case.
     pub(in crate::revert::sql) table: String,
     /// The columns and the key that both states have.
     pub(in crate::revert::sql) shape: TableShape,
-    /// The columns that differ in a row of both states.
+    /// The columns that differ in at least one row that exists in both states.
     pub(in crate::revert::sql) changed: ColumnSet,
-    /// Without a key, a changed row counts as deleted and inserted.
+    /// In a table without a key, an updated row counts as both deleted and inserted.
     pub(super) has_deleted: bool,
     pub(super) has_inserted: bool,
-    /// These may follow from any other column.
+    /// The generated columns, which may depend on any other column.
     pub(super) generated: ColumnSet,
-    /// The columns of its primary key and its foreign keys.
+    /// The columns of the primary key and of the foreign keys.
     pub(super) keys: ColumnSet,
-    /// Whether its definition has an ON CONFLICT clause.
+    /// Whether the table's definition has an ON CONFLICT clause.
     pub(super) resolves_conflicts: bool,
-    /// Whether a scratch table can stand for it in both states.
+    /// Whether one temporary table can represent the table in both states.
     pub(in crate::revert::sql) can_replay: bool,
 }
 
-/// Whether a statement has found a row.
+/// Whether a statement matched any row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowsMatched {
     None,
@@ -43,7 +48,8 @@ pub(super) enum RowsMatched {
 }
 
 impl TableChanges {
-    /// Each state of the `preview` must have the other attached.
+    /// Summarises every table that the entry changed. Each state of `preview` must have the other
+    /// attached.
     pub(in crate::revert::sql) fn all(preview: &Comparison) -> rusqlite::Result<Vec<Self>> {
         let mut all = Vec::new();
         for table in preview.tables() {
@@ -127,7 +133,7 @@ impl TableChanges {
         self.has_inserted && !self.has_deleted
     }
 
-    /// Whether the rows that have kept their keys have also kept these quoted columns.
+    /// Whether the rows that kept their keys also kept their values in these quoted columns.
     pub(in crate::revert::sql) fn spares(&self, columns: &[String]) -> bool {
         let mut columns = columns.iter().map(|it| it.to_ascii_lowercase());
         self.can_replay
@@ -135,7 +141,8 @@ impl TableChanges {
             && !columns.any(|it| self.changed.contains(&it) || self.generated.contains(&it))
     }
 
-    /// Whether this is an INSERT that fails if a row is in its way. Its effect always shows.
+    /// Whether `step` is a plain INSERT, which fails on a conflicting row. Its effect is therefore
+    /// always visible.
     pub(super) fn only_adds(&self, step: &WriteStatement<'_>) -> bool {
         let has_condition = ["CONFLICT", "WHERE", "EXCEPT"].iter().any(|it| step.has_word(it));
         step.verb == WriteVerb::Insert && !(self.replaces(step) || step.ignores || has_condition)
@@ -145,7 +152,7 @@ impl TableChanges {
         step.verb == WriteVerb::Insert && (step.replaces || self.resolves_conflicts)
     }
 
-    /// The columns that a statement may write in a row that exists.
+    /// Returns the columns that a statement may write in an existing row.
     pub(super) fn written(&self, step: &WriteStatement<'_>) -> ColumnSet {
         if self.replaces(step) {
             return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
@@ -153,7 +160,8 @@ impl TableChanges {
         step.assignments().iter().map(|one| quote_name(&one.column)).collect()
     }
 
-    /// Those of them that the entry changed. A sum is left out, because what was added shows.
+    /// Returns the written columns that the entry also changed. Additions are omitted, because
+    /// their effect remains visible.
     pub(super) fn set_again(&self, step: &WriteStatement<'_>) -> ColumnSet {
         let mut set = &self.written(step) & &self.changed;
         for one in step.assignments().iter().filter(|it| it.formula() == Formula::Sum) {
@@ -162,7 +170,8 @@ impl TableChanges {
         set
     }
 
-    /// Whether it may save a row as it was read. The corrected mistake sets only the entry's columns.
+    /// Whether the statement may write a whole row back as it was read. A corrected version of the
+    /// mistake would instead set only the entry's columns.
     pub(super) fn may_save_row(&self, step: &WriteStatement<'_>) -> bool {
         let (written, others) =
             (self.written(step), self.shape.columns.len() - self.shape.key.len());
@@ -170,7 +179,8 @@ impl TableChanges {
             && (!written.is_subset(&self.changed) || written.len() >= others.max(2))
     }
 
-    /// How many values a statement lists, if its whole filter is `id = 1` or `id IN (1, 2)`.
+    /// Returns the number of keys that a statement lists, if its whole filter is like `id = 1` or
+    /// `id IN (1, 2)`.
     pub(super) fn keys_named_by(&self, step: &WriteStatement<'_>) -> Option<u64> {
         let start = top_level(&step.rest).find(|at| step.rest[*at].is_word("WHERE"))?;
         let mut filter = step.rest[start + 1..].split(|it| it.is_word("RETURNING")).next()?;
@@ -208,7 +218,8 @@ impl TableChanges {
                 let was_misled = step.assignments().iter().any(|one| is_misled(one.filter));
                 self.has_deleted || sets_again && was_misled || step.ignores && self.has_inserted
             }
-            // New keys move a row and its children out of the way of those that come back.
+            // A statement that only changes keys moves a row and its children away from the keys
+            // that the revert reinserts.
             (_, RowsMatched::Perhaps) => {
                 sets_again || self.has_deleted && !self.written(step).is_subset(&self.keys)
             }
@@ -216,13 +227,13 @@ impl TableChanges {
     }
 }
 
-/// The tokens that may name a column, as [`ColumnSet`] has them.
+/// Returns the tokens that may be column names, in the form used by [`ColumnSet`].
 pub(super) fn names(tokens: &[Token<'_>]) -> impl Iterator<Item = String> {
     let unquoted = tokens.iter().filter(|token| !token.text.starts_with('\''));
     unquoted.filter_map(name_of).map(|name| quote_name(&name))
 }
 
-/// Whether these tokens read other rows than the one that is written.
+/// Whether these tokens read rows other than the row being written.
 pub(super) fn has_query(tokens: &[Token<'_>]) -> bool {
     (0..tokens.len()).any(|at| {
         let is_from = tokens[at].is_word("FROM") && !tokens[at.max(1) - 1].is_word("DISTINCT");

@@ -1,4 +1,4 @@
-//! The revert of a few rows reads few pages of a large database.
+//! Tests that reverting a few rows reads only a few pages of a large database.
 
 use std::sync::atomic::Ordering;
 
@@ -32,7 +32,7 @@ const LARGE: &str = "
     CREATE TRIGGER sold AFTER INSERT ON sale BEGIN
       UPDATE user SET spent = spent + new.sum WHERE id = new.user; END;";
 
-/// The interior pages of all trees are about 250 of these.
+/// The limit on page reads per revert. The interior pages of all b-trees account for about 250.
 const READS_MAX: u32 = 700;
 
 const LATER: &str = "UPDATE sale SET pad = 1 WHERE id = 900";

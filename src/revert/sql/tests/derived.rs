@@ -1,4 +1,5 @@
-//! Data that triggers keep, rows that were changed again, and single requests of an entry.
+//! Tests reverts of trigger-maintained data, of rows that were changed again, and of single
+//! requests in an entry.
 
 use serde_json::json;
 

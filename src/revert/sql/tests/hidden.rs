@@ -1,5 +1,5 @@
-//! Later writes that the entry hides. A revert gives what plain SQLite gives for them alone, or it
-//! names them.
+//! Tests later writes whose effect the reverted entry hides. A revert must either give the same
+//! result as running only those writes in plain SQLite, or report them.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ const DELETE: &str = "DELETE FROM t WHERE id < 3";
 const INSERT: &str = "INSERT INTO t VALUES(5, 'ed', 5, 5)";
 const MEANT: &str = "UPDATE t SET a = 0 WHERE id = 2";
 
-/// A mistake, and the statements that follow it.
+/// Cases that must be reverted exactly: a mistake, and the statements that follow it.
 const EXACT: &[(&str, &str)] = &[
     (ZERO, MEANT),
     (ZERO, "UPDATE t SET a = 0 WHERE b = 2"),
@@ -42,7 +42,7 @@ const EXACT: &[(&str, &str)] = &[
     ("UPDATE loose SET a = 0 WHERE id < 3", "UPDATE loose SET a = 0 WHERE id = 3"),
 ];
 
-/// The last statement must be named.
+/// Cases in which the revert must report the last statement as uncertain.
 const NAMED: &[(&str, &str)] = &[
     (ZERO, ZERO),
     (ZERO, "/* revert of entry 3 */ DELETE FROM p; UPDATE t SET a = 0 WHERE b = 2"),
@@ -71,7 +71,7 @@ const NAMED: &[(&str, &str)] = &[
     ("PRAGMA user_version = 3", "PRAGMA user_version = 3"),
 ];
 
-/// Runs statements on the live file, and lists them as the history would.
+/// Runs statements on the live file, and returns them as the history would list them.
 pub(super) fn play(scenario: &RevertScenario, later: &str) -> Vec<LoggedStatement> {
     let live = Connection::open(scenario.file("live")).unwrap();
     let play = |(sql, entry): (&str, u64)| {
@@ -88,6 +88,7 @@ pub(super) fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertP
         .unwrap()
 }
 
+/// Passes `history` to the plan, and returns whether its script is still valid.
 pub(super) fn holds(
     plan: &mut RevertPlan,
     scenario: &RevertScenario,

@@ -1,4 +1,5 @@
-//! A revert gives what plain SQLite gives for the later writes alone, or it refuses.
+//! Tests that a revert either gives the same result as running only the later writes in plain
+//! SQLite, or refuses.
 
 use std::path::Path;
 
@@ -41,7 +42,7 @@ const SHOP: &str = "
     INSERT INTO notes VALUES('one'), ('two'); INSERT INTO old VALUES('one'), ('two');
     INSERT INTO box VALUES(1, 0.1, 0.7), (2, 1, 2);";
 
-/// A mistake, and the writes that follow it.
+/// Cases that must be reverted: a mistake, and the writes that follow it.
 const TAKEN_BACK: &[(&str, &str)] = &[
     ("DELETE FROM c WHERE id > 1", "INSERT INTO c(name) VALUES('di'); INSERT INTO o VALUES(9, 4)"),
     ("DELETE FROM c WHERE id > 1", "ALTER TABLE c ADD age DEFAULT 7; VACUUM"),
@@ -72,7 +73,7 @@ const TAKEN_BACK: &[(&str, &str)] = &[
     ("PRAGMA user_version = 3", "DELETE FROM p"),
 ];
 
-/// A mistake, the writes that follow it, and a part of the refusal.
+/// Cases that must be refused: a mistake, the writes that follow it, and part of the error message.
 const REFUSED: &[(&str, &str, &str)] = &[
     (
         "UPDATE p SET v = 5 WHERE v = 1",
@@ -130,7 +131,8 @@ fn run(path: &Path, sql: &str) {
         .unwrap();
 }
 
-/// The definitions, rows and counters, in sorted lines. It fails if an index is wrong.
+/// Returns the definitions, rows and counters as sorted lines. Panics if the full-text index
+/// `names` is inconsistent.
 fn contents(path: &Path) -> Vec<String> {
     let connection = Connection::open(path).unwrap();
     connection
@@ -143,7 +145,7 @@ fn contents(path: &Path) -> Vec<String> {
     queries.extend(["notes", "old"].map(|it| format!("SELECT rowid, * FROM {it}")));
     let mut lines = Vec::new();
     for query in queries {
-        // The definitions show that a table is gone.
+        // A missing table is skipped, because the definitions already show that it is gone.
         let Ok(mut statement) = connection.prepare(&query) else { continue };
         let width = statement.column_count();
         let line = |row: &rusqlite::Row<'_>| {
@@ -294,7 +296,7 @@ const DOCS: &str = "CREATE TABLE d(id INTEGER PRIMARY KEY, body, pub);";
 const ROWS: &str = "INSERT INTO d VALUES(1, 'a-1', 1), (2, 'a-2', 0), (3, 'a-3', 1);";
 const FOUND: &str = "SELECT group_concat(rowid) FROM f('a OR a1 OR a3')";
 
-/// The answer to a query after the revert, or the refusal.
+/// Reverts `mistake`, and returns the result of `query` afterwards, or the refusal.
 fn outcome([start, mistake, later]: [&str; 3], options: &RevertOptions, query: &str) -> String {
     let scenario = RevertScenario::of(start, mistake, later);
     match scenario.revert_with("live", options.clone(), Some(later)) {
@@ -313,6 +315,8 @@ fn check(scenario: [&str; 3], options: &RevertOptions, query: &str, expected: &s
     assert!(found == expected || is_refusal, "{scenario:?}: {found}");
 }
 
+/// Returns a schema whose triggers index `value` for the rows that pass `condition`. `$` stands for
+/// the row.
 fn fed(condition: &str, value: &str) -> String {
     let of = |text: &str, row: &str| text.replace('$', row);
     format!(

@@ -1,4 +1,5 @@
-//! Newer rows get the ids that plain SQLite would have given them without the mistake.
+//! Tests that `--new-ids` gives newer rows the ids that plain SQLite would have given them without
+//! the mistake.
 
 use super::*;
 
@@ -34,7 +35,8 @@ fn rows(path: &Path) -> String {
     Connection::open(path).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
 }
 
-/// These tests have no history, so they vouch for what it would show.
+/// Reverts with `--new-ids`. These tests have no history, so `skip_statements` waives the checks
+/// that need it.
 fn revert(scenario: &RevertScenario) -> Result<(), RevertError> {
     let options =
         RevertOptions { new_ids: true, skip_statements: true, ..RevertOptions::default() };

@@ -1,4 +1,5 @@
-//! Later writes that set a column in some rows, and add to it or compute it in others.
+//! Tests reverts after later writes that set a column in some rows, and add to it or compute it in
+//! others.
 
 use rusqlite::Connection;
 
@@ -33,7 +34,8 @@ fn each_row_gets_what_plain_sqlite_gives_without_the_entry() {
         ("UPDATE s SET n = n - 2 WHERE id = 1 AND n > 0", "8,9,50"),
         ("UPDATE s SET n = n + 50 WHERE id IN (SELECT id FROM o)", "60,59,100"),
         ("INSERT INTO s VALUES(1, 4, 0) ON CONFLICT DO UPDATE SET n = n + excluded.n", "14,9,50"),
-        // The scratch table lacks the new column, so the other statements run a second time.
+        // The replay table does not have the new column, so the other statements are replayed a
+        // second time.
         (
             "UPDATE s SET m = 9 WHERE id = 1; UPDATE s SET n = 7 WHERE m = 9;
           ALTER TABLE s ADD c; UPDATE s SET n = n + 1 WHERE c ISNULL",

@@ -1,4 +1,5 @@
-//! The files of one test, and the revert between them.
+//! The fixture of the revert tests: database files from before a mistake, after it and after later
+//! writes, and helpers that revert the mistake.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,8 @@ use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;
 use crate::revert::sql::RevertDoubts;
 
-/// Plays the shop, a mistake and later writes.
+/// A temporary directory with the `SHOP` database in three states: `before` a mistake, `after` it,
+/// and `live` after later writes.
 pub(super) struct RevertScenario(pub(super) tempfile::TempDir);
 
 impl RevertScenario {
@@ -29,18 +31,19 @@ impl RevertScenario {
         self.0.path().join(name)
     }
 
+    /// Copies the file `from` to `to`, and runs `sql` on the copy.
     pub(super) fn branch(&self, from: &str, to: &str, sql: &str) {
         fs::copy(self.file(from), self.file(to)).unwrap();
         run(&self.file(to), &format!("PRAGMA synchronous=OFF; {sql}"));
     }
 
-    /// Reverts the mistake in the named file. The history shows nothing.
+    /// Reverts the mistake in the file `name`, without any history of later statements.
     pub(super) fn revert(&self, name: &str) -> Result<(), RevertError> {
         self.revert_with(name, RevertOptions::default(), None)
     }
 
-    /// The history has the text `later`, if there is one. A revert that reads only the changed
-    /// pages must give the same.
+    /// Reverts the mistake in the file `name`, with `later` as the history if it is given. Also
+    /// checks that a revert which reads only the changed pages gives the same result.
     pub(super) fn revert_with(
         &self,
         name: &str,
@@ -66,7 +69,7 @@ impl RevertScenario {
         Ok(fs::rename(copy, self.file(name))?)
     }
 
-    /// Whatever is refused must finish with `--conflicts`, and leave a sound database.
+    /// Checks that a refused revert completes with `--conflicts`, and leaves a valid database.
     fn check_conflicts(&self, name: &str, options: RevertOptions, later: Option<&str>) {
         let (states, copy) = (self.virtual_states(), self.file("settled"));
         let paths = states.each_ref().map(VirtualDatabase::path);
@@ -105,7 +108,8 @@ impl RevertScenario {
         }
     }
 
-    /// The states before and after the mistake, which know their changed pages.
+    /// Returns the states before and after the mistake as virtual databases that track their
+    /// changed pages.
     pub(super) fn virtual_states(&self) -> [VirtualDatabase; 2] {
         let states = ["before", "after"].map(|name| MemoryState::of(&self.file(name)));
         MemoryState::related(states.each_ref())
