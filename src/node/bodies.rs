@@ -1,10 +1,15 @@
-//! Reference counts for detached bodies, the files that log entries refer to by hash.
+//! Reference counts for detached bodies: files with large uploads or changes, which log entries
+//! refer to by SHA-256 instead of containing them.
 //!
-//! Two uploads of the same file share one body, which is deleted with its last reference. An upload
-//! holds a reference until its entry is appended or rejected. An entry holds one until a checkpoint
-//! covers it, because a restart would apply it again.
+//! Two uploads of the same file share one body, which is deleted with its last reference.
+//! References have three kinds of holder:
 //!
-//! A body that becomes the database gets modified, so it must be transferred anew if needed again.
+//! * An upload, until its entry is appended or rejected.
+//! * An entry, until a checkpoint covers it, because a restart would apply the entry again.
+//! * The peer that sent the body ahead of its entry, until the entry arrives or a timeout expires.
+//!
+//! A body that a load turns into the database gets modified, so it must be transferred again if
+//! another entry needs it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,9 +22,9 @@ use crate::os;
 use crate::storage::bodies::{Bodies, Body, Staging};
 use crate::storage::durable;
 
-/// How long a received body is kept for its entry after the leader last asked about it. The leader
-/// keeps asking while it sends the body to other members. The entry then follows at once, but may
-/// queue behind others on a slow link.
+/// How long a received body is kept for its entry after the leader last queried it. The leader
+/// repeats the query while it sends the body to other members. The entry follows immediately
+/// afterwards, but may queue behind other entries on a slow link.
 const PEER_REF_LIFETIME: Duration = Duration::from_mins(10);
 
 /// The directory of bodies and their reference counts.
@@ -33,7 +38,7 @@ pub(super) struct BodyRefs {
 #[derive(Default)]
 struct RefCounts {
     counts: BTreeMap<String, usize>,
-    /// Bodies received from a peer, with the time it last asked about them. Each holds a reference.
+    /// Bodies received from a peer, with the time of the peer's last query. Each holds a reference.
     peer_refs: VecDeque<(Instant, String)>,
     /// Bodies hashed since startup, on arrival or first use, with the file metadata at that time.
     checked: BTreeMap<String, Stamp>,
@@ -58,8 +63,8 @@ impl RefCounts {
 }
 
 impl BodyRefs {
-    /// Counts references to the bodies that log entries name, and deletes the rest as crash
-    /// leftovers.
+    /// Takes a reference for each SHA-256 in `referenced`, which comes from the log's entries.
+    /// Deletes all other bodies, because they are leftovers of a crash.
     pub(super) fn open(folder: &Path, named: impl IntoIterator<Item = String>) -> io::Result<Self> {
         let bodies = Bodies::open(folder)?;
         let mut refs = RefCounts::default();
@@ -108,7 +113,7 @@ impl BodyRefs {
     pub(super) fn acquire(&self, sha256: &str) -> bool {
         let mut refs = self.lock();
         let is_held = self.path_of(sha256).is_some();
-        // The entry takes over the peer's reference, so the body is deleted with the entry.
+        // The entry takes over the peer's reference, so that the body is deleted with the entry.
         if is_held && !refs.take_peer_ref(sha256) {
             refs.acquire(sha256);
         }
@@ -144,8 +149,8 @@ impl BodyRefs {
         Ok(())
     }
 
-    /// Returns whether a body that a peer asks about exists. If so, keeps it until its entry refers
-    /// to it or `PEER_REF_LIFETIME` passes.
+    /// Returns whether a body that a peer has queried exists. If so, keeps the body until an entry
+    /// refers to it or `PEER_REF_LIFETIME` passes.
     pub(super) fn hold_for_peer(&self, sha256: &str) -> bool {
         let mut refs = self.lock();
         if self.path_of(sha256).is_none() {
@@ -185,8 +190,8 @@ impl BodyRefs {
         Ok(None)
     }
 
-    /// Unlinks a body that has become the database. An error leaves a file whose content will no
-    /// longer match its name.
+    /// Unlinks a body that has become the database. After an error, a file remains whose content
+    /// will no longer match its name.
     pub(super) fn consume(&self, sha256: &str) -> io::Result<()> {
         let mut refs = self.lock();
         refs.checked.remove(sha256);
@@ -202,8 +207,8 @@ impl BodyRefs {
     }
 }
 
-/// Names a body and takes a reference under the lock, so that a concurrent release cannot delete
-/// it.
+/// Names a body after its hash and takes a reference. Both happen under the lock, so that a
+/// concurrent release cannot delete the file.
 fn name_and_acquire(refs: &mut RefCounts, staging: Staging) -> io::Result<Body> {
     let body = staging.finish()?;
     refs.checked.insert(body.sha256.clone(), Stamp::of(&body.path)?);

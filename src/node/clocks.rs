@@ -1,38 +1,46 @@
-//! Checks the local clock against the clocks of other nodes, and derives the time in SQL from it.
+//! Detects a wrong local clock, and derives the time that SQL statements see.
 //!
-//! Machines without a clock battery can boot with any time. So a node whose clock is far off avoids
-//! leading, and uses its peers' time meanwhile.
+//! A machine without a clock battery can boot with any time. Nodes therefore compare their clocks
+//! periodically (`SkewReading`). A node whose clock is far off avoids becoming leader, and uses its
+//! peers' time until its clock is corrected.
+//!
+//! `SqlTime` keeps the time in SQL from going backwards when the clock steps back by up to
+//! `SKEW_MAX`. It follows a larger step, unless the clock was evidently never set.
 
 use std::time::{Duration, Instant};
 
 use crate::os;
 
-/// Milliseconds of skew above which a clock is wrong. Unsynchronized clocks drift seconds a day.
+/// Milliseconds of skew above which a clock counts as wrong. Unsynchronised clocks drift by seconds
+/// a day.
 pub(crate) const SKEW_MAX: i64 = 60_000;
 
-/// The start of 2026 in Unix milliseconds. This program is younger, so an earlier clock was never
-/// set. Small computers boot in 1970, in 2000, or on the day on which their system was built.
+/// The start of 2026 in Unix milliseconds. This program was written later, so a clock that shows an
+/// earlier time was never set. Small computers boot in 1970, in 2000, or on the day on which their
+/// system was built.
 pub(crate) const SET_SINCE: i64 = 1_767_225_600_000;
 
-/// Milliseconds between SQL's time and the machine's that `/status` ignores. The two are read
-/// one after the other, and synchronized clocks differ by less.
+/// `/status` ignores a difference of up to this many milliseconds between the time in SQL and the
+/// system clock. The two are read one after the other, and synchronised clocks differ by less.
 const SKEW_IGNORED: i64 = 1000;
 
-/// Interval between comparisons. The monotonic clock reveals jumps in between.
+/// Interval between comparisons with the peers. In between, the monotonic clock reveals jumps.
 pub(super) const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
-/// How long a comparison is valid if this clock was right and does not jump. Each one costs a
-/// connection to every peer.
+/// How long a comparison stays valid if the local clock was right and does not jump. Results are
+/// reused because each comparison costs a connection to every peer.
 const READING_LIFETIME: Duration = Duration::from_mins(1);
 
-/// Interval until a peer first responds. A node with an unchecked clock delays campaigning.
+/// Interval between comparisons until a peer first responds. It is short because a node with an
+/// unchecked clock delays campaigning.
 pub(super) const FIRST_COMPARE_EVERY: Duration = Duration::from_millis(500);
 
-/// Whether a step back is too large to wait for.
+/// Whether `to` is so far before `from` that waiting for the clock to catch up would take too long.
 pub(super) fn is_set_back(from: i64, to: i64) -> bool {
     from.saturating_sub(to) > SKEW_MAX
 }
 
+/// Whether two times differ by at most `SKEW_MAX`.
 pub(super) fn agree(one: i64, other: i64) -> bool {
     !is_set_back(one, other) && !is_set_back(other, one)
 }
@@ -42,7 +50,7 @@ pub(super) fn own() -> i64 {
     os::unix_milliseconds()
 }
 
-/// Whether the `last` time is `every` ago or more. If so, now becomes the last time.
+/// Whether at least `every` has passed since `last`. If so, sets `last` to now.
 pub(super) fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
     let is_due = last.is_none_or(|at| os::since(at) >= every);
     if is_due {
@@ -51,7 +59,7 @@ pub(super) fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
     is_due
 }
 
-/// Says how the time in SQL differs from the machine's, if it does.
+/// Returns a warning if the time in SQL differs noticeably from the local clock.
 pub(super) fn warning(in_sql: i64, own: i64) -> Option<String> {
     let side = if in_sql > own { "ahead of" } else { "behind" };
     let milliseconds = in_sql.saturating_sub(own).saturating_abs();
@@ -64,15 +72,17 @@ pub(super) fn warning(in_sql: i64, own: i64) -> Option<String> {
 /// The time that reads and writes see, in Unix milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct SqlTime {
-    /// The latest time that was given out or logged.
+    /// The latest time that was returned to a caller or logged.
     last: i64,
-    /// A time and when it was known. Adding up short intervals instead would lose their fractions.
+    /// A reference time and the instant at which it applied. While the clock is unset, time is
+    /// extrapolated from this pair, because adding up short intervals would lose their fractions of
+    /// a millisecond.
     known: Option<(i64, Instant)>,
     has_logged_unset: bool,
 }
 
 impl SqlTime {
-    /// Returns the time for what `clock` shows at the instant `at`.
+    /// Returns the time for SQL, given that the clock shows `clock` at the instant `at`.
     pub(super) fn next(&mut self, clock: i64, at: Instant) -> i64 {
         if let Some((time, since)) = self.known
             && clock < self.last.min(SET_SINCE)
@@ -92,7 +102,8 @@ impl SqlTime {
         self.last
     }
 
-    /// Goes on from `time`, unless that is a small step back. Returns whether it is a large one.
+    /// Continues from `time`, unless that would be a small step back. Returns whether it was a
+    /// large step back.
     pub(super) fn follow(&mut self, time: i64, at: Instant) -> bool {
         let is_set_back = is_set_back(self.last, time);
         if time > self.last || is_set_back {
@@ -101,7 +112,7 @@ impl SqlTime {
         is_set_back
     }
 
-    /// Goes on from `time`, and returns the time before.
+    /// Continues from `time` unconditionally, and returns the previous time.
     pub(super) fn set(&mut self, time: i64, at: Instant) -> i64 {
         self.known = Some((time, at));
         std::mem::replace(&mut self.last, time)
@@ -119,7 +130,9 @@ pub(super) struct SkewReading {
 }
 
 impl SkewReading {
-    /// Compares the local time with the peers' times. `stamped` is the latest time in the log.
+    /// Compares the local time with the peers' times. The local clock counts as wrong if a majority
+    /// of all clocks differs from it in the same direction. `stamped` is the latest time in the
+    /// log, which breaks ties.
     pub(super) fn of(own: i64, others: &[i64], stamped: i64) -> Self {
         let later = others.iter().filter(|other| **other - own > SKEW_MAX).count();
         let earlier = others.iter().filter(|other| own - **other > SKEW_MAX).count();
@@ -140,7 +153,8 @@ impl SkewReading {
         Self { at: Instant::now(), time, ahead: own - time }
     }
 
-    /// Corrects the local time `own`. A clock jump is not trusted until the next comparison.
+    /// Returns the corrected value of the `local` time. A jump of the clock is not trusted until
+    /// the next comparison.
     pub(super) fn correct(&self, own: i64) -> i64 {
         let passed = i64::try_from(self.at.elapsed().as_millis()).unwrap_or(i64::MAX);
         let expected = self.time.saturating_add(passed);

@@ -34,6 +34,8 @@ fn known() -> Membership {
     Membership { cluster: "c".to_owned(), members: members.into(), ..Membership::default() }
 }
 
+/// Fuzzes the parsers of `peers.json`, the membership and the identity file. Whatever they accept
+/// must survive being encoded and parsed again.
 pub(crate) fn members(data: &[u8]) {
     if let Ok(forced) = peers_file::membership(data, &known(), &member("1", true), 7) {
         assert!(forced.voters() > 0 && forced.members.contains_key("1"), "{forced:?}");
@@ -84,7 +86,8 @@ impl JoinHost for RecordingHost {
     fn set_cluster(&self, _: &str) {}
 }
 
-/// Fuzzes a call. The input is the call's name on the first line, then its JSON.
+/// Fuzzes a JSON call from another node. The input is the call's name on the first line, followed
+/// by its JSON.
 pub(crate) fn question(data: &[u8]) {
     let Some(end) = data.iter().position(|byte| *byte == b'\n') else { return };
     let (Ok(name), Ok(question)) =

@@ -1,9 +1,11 @@
-//! Decides whether the leader runs a write or logs its SQL, as release 0.1.0 did.
+//! Decides whether the leader runs a write and replicates its pages, or logs its SQL as release
+//! 0.1.0 did. The writer thread consults this module before it serves queued requests.
 //!
-//! A cluster logs SQL while a member runs that release. Page replication then needs identical pages
-//! on all nodes, so the leader proposes an entry with the checksum of its own. Nodes that differ
-//! get the leader's database. The leader must therefore first match a majority: a node of
-//! release 0.1.0 may lack rows without knowing it. `db::legacy` applies these entries.
+//! A cluster logs SQL while any member runs that release. Switching to page replication requires
+//! identical pages on all nodes, so the leader proposes an entry with the checksum of its own
+//! pages. Nodes whose checksum differs receive the leader's database. The leader's data must
+//! therefore first match that of a majority, because a node of release 0.1.0 may be missing rows
+//! without having detected it. `db::legacy` applies these entries.
 
 use std::sync::Arc;
 
@@ -26,23 +28,26 @@ pub(super) enum WriteRoute {
     LogSql,
     /// Propose their SQL, and have the database compared with those of the peers.
     LogSqlAndCompare,
-    /// Propose the switch to pages. The requests wait for it.
+    /// Propose the switch to pages. The requests wait until the switch is done.
     BeginPages,
+    /// Do nothing yet, because the writer is not ready for the switch or nothing needs it.
     Wait,
 }
 
+/// Whether the membership requires logging SQL, because a member runs release 0.1.0.
 pub(super) fn is_legacy(shared: &SharedState) -> bool {
     shared.consensus.with_raft(|view| view.membership.is_legacy())
 }
 
-/// Chooses the route. `is_free` means that the writer may start from its database now.
+/// Chooses the route. `is_free` means that the writer may base new work on its database now.
 pub(super) fn route(
     shared: &SharedState,
     standing: &Standing,
     has_requests: bool,
     is_free: bool,
 ) -> WriteRoute {
-    // This comes first, because a loaded file starts a chain of pages in any cluster.
+    // Check the membership first, because loading a file switches the applied state to pages even
+    // in a cluster that must still log SQL.
     if is_legacy(shared) {
         return WriteRoute::LogSql;
     }
@@ -60,7 +65,9 @@ pub(super) fn route(
     WriteRoute::BeginPages
 }
 
-/// Turns a request into an entry that holds its SQL. Refuses a session's call.
+/// Turns a request into a proposal that holds its SQL. Sends a refusal to the caller and returns
+/// `None` if the request was killed, or uses a feature that release 0.1.0 does not have: a session,
+/// an idempotency key or a change of the cluster state.
 pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<Proposal> {
     if !request.begin_commit() {
         request.refuse_killed(shared);

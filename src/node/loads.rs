@@ -1,7 +1,8 @@
-//! Turns an upload into a validated file that one small log entry can refer to.
+//! Stages an upload (a SQLite file or SQL text) as a validated detached body: a file that one small
+//! log entry can refer to by SHA-256.
 //!
-//! This happens before anything is proposed, on the caller's thread and in bounded memory, while
-//! writes continue. A file that fails validation changes nothing.
+//! Staging happens before anything is proposed, on the caller's thread and in bounded memory, while
+//! other writes continue. An upload that fails validation changes nothing.
 
 use std::convert::identity;
 use std::io::{self, Read, Write as _};
@@ -26,17 +27,18 @@ use crate::util::streams;
 /// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// The bytes of a SHA-256 that name a loaded file among the backups of a target.
+/// Length of the SHA-256 prefix that identifies a loaded file among the backups of a target.
 const NAME_BYTES: usize = 8;
 
 const COPY_BYTES: usize = 256 << 10;
 
-/// A body is synced in steps of this size, so that the disk works while the rest arrives.
+/// A body is synced in steps of this size, so that writing to disk overlaps with receiving.
 const SYNC_BYTES: u64 = 16 << 20;
 
 /// How long to wait for another load of the same file. Enough for a few gigabytes.
 const SAME_FILE_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// Stores and validates uploads.
 pub(super) struct UploadStore {
     pub(super) body_refs: Arc<BodyRefs>,
     /// Where uploads are stored.
@@ -48,7 +50,7 @@ pub(super) struct StagedBody {
     body_refs: Arc<BodyRefs>,
     body: Body,
     kind: Kind,
-    /// If set, its entry must come directly after this one.
+    /// If set, the upload's entry must directly follow this entry in the log.
     pub(super) follows: Option<EntryId>,
 }
 
@@ -56,7 +58,6 @@ pub(super) struct StagedBody {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Replaces {
     Anything,
-    /// Only an empty database.
     Nothing,
 }
 
@@ -86,7 +87,8 @@ impl StagedBody {
         &self.body.sha256
     }
 
-    /// Names a database by the start of the SHA-256 that a scheduled backup of these bytes has.
+    /// Identifies the uploaded database by a prefix of the SHA-256 that a scheduled backup with the
+    /// same content would have, so that the load can be traced to that backup.
     pub(super) fn as_ancestor(&self) -> io::Result<Ancestor> {
         let mut file = File::open(self.path())?;
         let mut head = [0; JOURNAL_BYTES_AT + ROLLBACK_BYTES.len()];
@@ -128,7 +130,9 @@ impl UploadStore {
         past_use: os::PastUse,
     ) -> Result<Option<StagedBody>, LoadError> {
         let margin = os::margin(&self.folder, FREE_BYTES_MIN);
-        // The log can get most of that from the past. A revert must work on a crowded disk too.
+        // The log can obtain most of that margin by trimming the undo log. A revert, which must not
+        // trim the undo log, has to work on a nearly full disk too, so it also gets a reduced
+        // margin.
         let is_way_back = past_use == os::PastUse::Keep && matches!(accept, Accept::FileOrText);
         let waived = if is_way_back { margin } else { os::past_bytes(&self.folder) };
         let reserve = margin.saturating_sub(waived).max(margin / 8);
@@ -169,7 +173,8 @@ impl UploadStore {
     }
 }
 
-/// Fills a body. The two functions convert the errors of each side.
+/// Copies `source` into a staged body. `read_error` and `write_error` convert the errors of each
+/// side.
 fn copy<E>(
     source: &mut dyn Read,
     staging: &mut Staging,
@@ -218,7 +223,8 @@ fn disk(error: io::Error) -> LoadError {
 /// The total transfer time is unlimited.
 pub(super) const BODY_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// The error for a transfer that has stood still for too long. `what` is what no majority has.
+/// Returns the error for a transfer that has stalled for too long. `what` describes the data that
+/// has not reached a majority.
 pub(super) fn stalled(what: &str) -> ProposeError {
     ProposeError::Refused(format!(
         "no majority of the nodes has {what}, and the transfer has stalled for {} s (is a disk \

@@ -1,7 +1,7 @@
 //! The `maintenance` thread runs VACUUM and PRAGMA optimize on a schedule.
 //!
-//! Both change the database, so they are proposed like any write, and only the leader's take
-//! effect.
+//! Both statements change the database, so they are proposed like any other write. The thread runs
+//! on every node, but only the leader's proposals take effect.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ use crate::stats::{self, Stat};
 /// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How soon a changed interval counts. Intervals are hours, and an idle node should hardly wake.
+/// How often the thread checks for a changed interval setting. This is slow because the intervals
+/// are hours long, and an idle node should rarely wake up.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// A periodic statement.
@@ -52,7 +53,7 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
     let all = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
     let handle = handle.clone();
     Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
-        // For each job, its interval and when that has begun.
+        // For each job, its current interval and when that interval began.
         let mut schedule = [(None, Instant::now()); 2];
         let mut wake_at = Instant::now();
         while sleeper.sleep(wake_at.saturating_duration_since(Instant::now())) {

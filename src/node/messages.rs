@@ -1,5 +1,11 @@
-//! The messages between the threads of a node: events for the consensus thread, orders for the
-//! writer thread, and tasks for the scrub thread.
+//! The messages between the threads of a node.
+//!
+//! * `ConsensusEvent` goes to the consensus thread, which drives the Raft core.
+//! * `WriterMessage` goes to the writer thread, which owns the log and SQLite's write connection.
+//! * `ScrubTask` goes to the scrub thread, which finds and repairs corruption.
+//!
+//! A message that needs a response carries its own reply channel. A *body* in these messages is a
+//! detached body: a file that a log entry refers to by SHA-256 instead of containing it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,7 +46,8 @@ pub(super) enum ConsensusEvent {
     Saved,
     /// The writer could not append the entries after `last`.
     AppendFailed { last: EntryId },
-    /// The last failed append may be sent again at once: it lacked a body, or there is room now.
+    /// The last failed append may be retried immediately, because its missing body or enough disk
+    /// space is now available.
     AppendWanted,
     /// The log was compacted up to `start`.
     Compacted { start: EntryId },
@@ -60,7 +67,7 @@ pub(super) enum ConsensusEvent {
     SnapshotEnded { to: NodeId, sent: Option<EntryId> },
     /// A member does not respond. `is_refused` means that its process is not running.
     Unreachable { from: NodeId, is_refused: bool },
-    /// A member says that this node was removed by the entry at `index`.
+    /// A member reports that this node was removed by the entry at `index`.
     Removed { index: Index },
     /// Send this body to the peers, and reply when a majority holds it or cannot store it.
     ReplicateBody { sha256: String, reply: Sender<Result<(), ProposeError>> },
@@ -76,13 +83,14 @@ pub(super) enum ConsensusEvent {
     Peers { reply: oneshot::Sender<Vec<PeerStatus>> },
     /// A member announced its address, which may differ from the one in the log.
     AddressAnnounced { id: NodeId, address: String },
-    /// The peers answer at other addresses than before.
+    /// The addresses at which the peers can be reached have changed.
     RoutesFound(PeerRoutes),
     /// Change the membership.
     Change { request: ChangeRequest, reply: oneshot::Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.
     Bootstrap { membership: Membership, reply: oneshot::Sender<Result<(), JoinError>> },
-    /// Set whether a snapshot that the core does not need goes to the writer for a repair.
+    /// Set whether a snapshot that the Raft core does not need is passed to the writer for a
+    /// repair.
     AwaitSnapshot { is_awaited: bool },
     /// Send a member the body it requested.
     SendBody { to: NodeId, sha256: String },
@@ -92,13 +100,14 @@ pub(super) enum ConsensusEvent {
     SetClockBack { reply: oneshot::Sender<Result<(), MemberError>> },
     /// Transfer leadership to the named node, or to the most suitable voter.
     StepDown { to: Option<String>, reply: oneshot::Sender<Result<(), MemberError>> },
-    /// Say whether this node should lead.
+    /// Report whether this node should lead.
     Report { reply: oneshot::Sender<RankReport> },
-    /// A voter has said whether it should lead, or has not answered.
+    /// A voter has reported whether it should lead. `report` is `None` if the voter did not
+    /// respond.
     Reported { from: NodeId, report: Option<RankReport> },
     /// A member has restarted, perhaps too fast for a heartbeat to fail.
     Restarted { id: NodeId },
-    /// Tell the writer to stop, then exit.
+    /// Stop the writer, then exit.
     Stop,
 }
 
@@ -109,11 +118,11 @@ pub(super) struct IncomingMessage {
     pub(super) tag: Option<HistoryTag>,
     /// The entries of an append, with their bodies.
     pub(super) entries: Vec<Entry>,
-    /// Takes the response, if the sender waits for one.
+    /// Receives the response, if the sender waits for one.
     pub(super) reply: Option<ReplySlot>,
 }
 
-/// A database received from a leader. Its file is whole and synced, and is removed after use.
+/// A database received from a leader. Its file is complete and synced, and is removed after use.
 pub(super) struct LeaderSnapshot {
     pub(super) file: PathBuf,
     pub(super) standing: Standing,
@@ -138,13 +147,13 @@ pub(super) enum WriterOrder {
     Repair(LeaderSnapshot),
     /// Resume applying, whether or not the snapshot has arrived.
     Resume,
-    /// Return an unknown outcome to the callers of uncommitted entries.
+    /// Report an unknown outcome to the callers of uncommitted entries.
     GiveUp,
-    /// Remove a file that arrived and was not wanted.
+    /// Remove a received file that is not needed.
     Discard(PathBuf),
     /// Make a checkpoint now, keeping `trailing` entries in the log.
     Checkpoint { trailing: u64, reply: oneshot::Sender<Result<bool, Fault>> },
-    /// Let the writes of clients wait.
+    /// Pause the writes of clients.
     HoldWrites(WriteHoldOrder),
     /// A liveness check.
     Ping { reply: Sender<()> },
@@ -152,14 +161,15 @@ pub(super) enum WriterOrder {
     OpenReserve { reply: oneshot::Sender<()> },
     /// Try to make this many bytes free on the disk.
     MakeRoom { needed: u64, past_use: PastUse, reply: oneshot::Sender<()> },
-    /// Make a last checkpoint and end.
+    /// Make a final checkpoint and exit.
     Stop,
 }
 
+/// A request to pause the writes of clients.
 pub(super) struct WriteHoldOrder {
-    /// The hold ends with it.
+    /// The hold ends when the requester drops its strong reference.
     pub(super) holder: std::sync::Weak<()>,
-    /// Gets a message once all earlier writes are applied.
+    /// Receives a message once all earlier writes are applied.
     pub(super) begun: Sender<()>,
     pub(super) work: CurrentWork,
 }
@@ -181,14 +191,16 @@ pub(super) struct PinAt {
 /// The writer's share of one `Ready` from the Raft core.
 #[derive(Default)]
 pub(super) struct AppendBatch {
-    /// The ready's number; 0 when there is nothing to save.
+    /// The number of the `Ready`; 0 if there is nothing to save.
     pub(super) number: u64,
-    /// Failed writes that the core knew of.
+    /// The number of failed log writes that had been reported to the core when it produced the
+    /// `Ready`.
     pub(super) failures: u64,
     pub(super) hard_state: Option<HardState>,
     pub(super) install: Option<LeaderSnapshot>,
     pub(super) entries: Vec<NewEntry>,
     pub(super) commit: Index,
+    /// The commit index that becomes valid once this batch and all earlier batches are saved.
     pub(super) commit_once_durable: Index,
 }
 
@@ -196,7 +208,7 @@ pub(super) struct AppendBatch {
 pub(super) struct ApplyHold {
     /// Receives the new database's last entry, or an error.
     pub(super) done: Sender<Result<EntryId, RepairError>>,
-    /// The snapshot, while its entry is not known to be committed here.
+    /// Holds the received snapshot until this node knows that its last entry is committed.
     pub(super) snapshot: Option<LeaderSnapshot>,
 }
 
@@ -204,15 +216,16 @@ pub(super) struct ApplyHold {
 pub(super) enum ScrubTask {
     /// Check the whole database now.
     Scrub(Option<TaskReply<ScrubError>>),
-    /// A read has met a damaged page.
+    /// A read has encountered a damaged page.
     CorruptRead,
-    /// The entry with this index was made from other pages than this node has.
+    /// The entry with this index was based on pages that differ from this node's.
     Differs {
         index: Index,
-        /// It continues another series of writes, so this node may have writes of its own.
+        /// The entry continues a different series of writes, so this node may have writes that the
+        /// cluster does not.
         is_forked: bool,
     },
-    /// Try to get rid of known damage.
+    /// Try to repair known damage.
     Heal,
     /// Check whether the local data matches a majority.
     Compare,
@@ -235,7 +248,8 @@ pub(super) struct NodeChannels {
     pub(super) sessions: Arc<Sessions>,
 }
 
-/// Sends a message to another thread and waits for its reply. `None` if the node is stopping.
+/// Sends a message to another thread and waits for its reply. Returns `None` if the node is
+/// stopping.
 pub(super) fn ask<M, T>(
     queue: &Sender<M>,
     message: impl FnOnce(oneshot::Sender<T>) -> M,

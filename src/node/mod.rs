@@ -1,29 +1,38 @@
 //! The running node: the threads that connect Raft, the log, SQLite and the HTTP API.
 //!
+//! `raft` is a pure state machine, and `storage` and `db` are libraries. This module drives them.
+//! The server starts a `Node`, and the API reaches it through a `Handle`.
+//!
 //! # Terms
 //!
-//! * A *draft* is the leader's view of the database with its uncommitted changes.
+//! * The *draft* is the leader's copy-on-write overlay of the database, in which it runs SQL. It
+//!   holds the changes that are not yet committed.
 //! * A *detached body* is a file that a log entry refers to by SHA-256 instead of containing it.
-//! * The *mark* is the file that records which entry the database on disk corresponds to.
-//! * An *incarnation* is the random name of a data directory.
+//! * The *checkpoint record* (`Mark`) is the file that records which entry the database on disk
+//!   corresponds to.
+//! * An *incarnation* is the random id of a data directory.
+//! * A *pin* is a read transaction that holds the database as of one entry.
+//! * A *scrub* checks the whole database for corruption.
+//! * The *archive* is the copy of the log at a backup target, for point-in-time recovery.
+//! * The *watermark* is the file that records how far the log was synced.
 //!
 //! # Threads
 //!
 //! | thread | owns | receives | sends |
 //! |---|---|---|---|
 //! | `consensus` | the Raft core, the membership, unsaved proposals | proposals that do not go straight to the writer, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
-//! | `writer` | the log's end, SQLite's write connection, the mark | writes to run; orders to append, apply, install, pin, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
+//! | `writer` | the log's end, SQLite's write connection, the checkpoint record | writes to run; commands to append, apply, install, pin, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
 //! | `answers` | | the results of large entries | each result to its caller |
-//! | `checkpoint` | | | the new mark, after the syncs of one checkpoint |
-//! | `compaction` | obsolete segments of the log, to remove them; the syncs of the watermark | | |
+//! | `checkpoint` | | | the new checkpoint record, after the syncs of one checkpoint |
+//! | `compaction` | the removal of obsolete log segments; the syncs of the watermark | | |
 //! | `joining` | the join state | | this node's addresses to peers |
 //! | `discovery` | | | the addresses of the voters to Consul or etcd |
 //! | `clocks` | | the peers' times | the clock skew to the shared state |
-//! | `ranking` | | the voters to ask for their priority | their reports to the consensus state |
+//! | `ranking` | | the voters whose priority to query | their reports to the consensus state |
 //! | `maintenance` | its schedule | | proposals of VACUUM and PRAGMA optimize |
-//! | `scrub` | its schedule, running repairs | scrub and repair tasks | pin and hold orders to the writer; calls to peers |
-//! | callers (`api-N`, `node-N`) | a borrowed or pinned read connection | their own replies | events; pin and checkpoint orders |
+//! | `scrub` | its schedule, running repairs | scrub and repair tasks | pin and hold commands to the writer; calls to peers |
+//! | callers (`api-N`, `node-N`) | a borrowed or pinned read connection | their own replies | events; pin and checkpoint commands |
 //! | `dump`, `gzip-N` | the input of an SQL or compressed backup | | backup data, through bounded pipes |
 //!
 //! # Files
@@ -31,7 +40,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `requests`, `status`, `settings` | plain types for callers; read these first |
-//! | `messages`, `proposals` | the messages between the threads; a write on its way to the log |
+//! | `messages`, `proposals` | the messages between the threads; a write between its caller and the log |
 //! | `shared` | state published by the consensus and writer threads |
 //! | `handle/` | the interface for callers: writes, reads, backups, digests, status, liveness |
 //! | `consensus/` | the consensus thread and its private state |
@@ -39,16 +48,17 @@
 //! | `sessions/` | transactions and other state that span requests |
 //! | `cluster/` | the membership, its rules, priorities, the identity file and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
-//! | `identity/` | which cluster this node is in; takeovers and rejoins |
+//! | `identity/` | which cluster this node is in; takeovers (manual failovers) and rejoins |
 //! | `scrub/` | finding and repairing corruption |
-//! | `refill/` | taking a lost identity or database from the peers before a start |
+//! | `refill/` | fetching a lost identity or database from the peers before a start |
 //! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue` | exporting a stopped node's data as one SQLite file |
 //! | `salvage` | applying entries to a database that has lost pages |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
-//! | `past_terms` | what a request may cost the local past, and whether that has kept it |
-//! | `page_source` | asking the peers for a damaged page |
+//! | `undo_policy` | whether a request may trim the undo log, and whether the undo log kept its write |
+//! | `queue_losses` | remembering that queued writes may have been dropped |
+//! | `page_source` | fetching an intact copy of a damaged page from the peers |
 //! | `peer_requests` | turning peers' requests into events |
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
 //! | `snapshot_transfers` | database transfers and the log entries they need |
@@ -58,11 +68,11 @@
 //! # The path of a write
 //!
 //! On the leader, [`Handle::execute`] sends the parsed request to the writer. The writer runs all
-//! queued requests in a draft. It then locks the consensus state and proposes the changed pages as
-//! one entry, which goes to its own queue and to the links at once. The writer appends all queued
-//! entries and syncs. Each follower does the same before it acknowledges the append. The entry is
-//! committed once a majority that includes the leader holds it. Every node's writer then puts the
-//! pages into its cache, and the leader's writer responds to the callers.
+//! queued requests in the draft. It then locks the consensus state and proposes the changed pages
+//! as one entry, which goes both to the writer's own queue and to the links. The writer appends all
+//! queued entries and syncs. Each follower does the same before it acknowledges the append. The
+//! entry is committed once a majority that includes the leader holds it. Every node's writer then
+//! puts the pages into its cache, and the leader's writer responds to the callers.
 //!
 //! While a member runs release 0.1.0, the writer logs the SQL instead of running it (`legacy`).
 //!

@@ -1,4 +1,8 @@
-//! Asks the other members for a page that is damaged here. `scrub::repair` answers.
+//! Fetches an intact copy of a locally damaged database page from the other members.
+//!
+//! The database layer calls the `PageSource` built here when a page fails its checksum. The source
+//! requests the page, by its number and expected checksum, from one peer after another until a
+//! response is accepted. On the peer, `scrub::repair` serves the request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,25 +18,25 @@ use super::settings::ClusterSettings;
 use crate::db::{PageId, PageSource};
 use crate::transport::{self, Way};
 
-/// How long a peer may be silent. The writer may be the one that waits, so it is below the time
-/// after which a leader is replaced.
+/// How long to wait for a silent peer. The waiting thread may be the writer, so the timeout is
+/// shorter than the time after which a leader is replaced.
 const ASK_MAX: Duration = Duration::from_millis(800);
 
-/// The request of the call `page`.
+/// The request of the node-to-node call `page`: a page number and its expected checksum.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct PageQuestion {
     pub(super) page: Option<u32>,
     pub(super) sum: Option<u32>,
 }
 
-/// Its response.
+/// The response to the call `page`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct PageAnswer {
-    /// In Base64.
+    /// The page's content in Base64.
     pub(super) bytes: String,
 }
 
-/// Returns a source that asks the other members. `members` is called for each page.
+/// Returns a source that queries the other members. `members` is called for each page.
 pub(super) fn peers(
     settings: &ClusterSettings,
     own_address: &str,
@@ -40,7 +44,7 @@ pub(super) fn peers(
 ) -> PageSource {
     let (secret, tls, own) =
         (settings.secret.clone(), settings.tls.clone(), own_address.to_owned());
-    // The peer that had the last page is asked first, so one that hangs delays few reads.
+    // Start with the peer that supplied the previous page, so that a hanging peer delays few reads.
     let first = AtomicUsize::new(0);
     Arc::new(move |PageId { page, sum }, takes| {
         let peers: Vec<Member> = members().unwrap_or_default().members.into_values().collect();

@@ -1,6 +1,12 @@
-//! What the request on this thread may cost the local past, and whether the past has kept it.
+//! Thread-local state that relates the current request to the undo log, the node's record of old
+//! page versions for time travel and reverts.
 //!
-//! Every write is submitted and awaited on its caller's thread. So no route can miss either fact.
+//! When disk space is low, a write may trim the undo log, and the undo log may be unable to keep
+//! the write itself. The caller of `run` specifies whether trimming is allowed, and learns
+//! afterwards whether a write was not kept.
+//!
+//! Thread-locals work because every write is submitted and awaited on its caller's thread. No route
+//! can therefore miss the policy or the result.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -15,7 +21,8 @@ thread_local! {
     static HAS_SHRUNK: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `work`. Also returns whether it has made a write that the past could not keep.
+/// Runs `work` under the given policy. Returns its result, and whether it made a write that the
+/// undo log could not keep.
 pub(crate) fn run<T>(past_use: PastUse, work: impl FnOnce() -> T) -> (T, bool) {
     let (outer_use, outer_loss) = (PAST_USE.replace(past_use), HAS_LOSS.replace(false));
     let done = work();
@@ -23,20 +30,24 @@ pub(crate) fn run<T>(past_use: PastUse, work: impl FnOnce() -> T) -> (T, bool) {
     (done, HAS_LOSS.replace(outer_loss))
 }
 
+/// Returns the policy of the request that runs on this thread.
 pub(super) fn past_use() -> PastUse {
     PAST_USE.get()
 }
 
+/// Records that the undo log could not keep a write of the current request.
 pub(crate) fn note_loss() {
     HAS_LOSS.set(true);
 }
 
-/// Whether a write on this thread has moved much of the database into the past since the last call.
+/// Whether, since the last call, a write on this thread has shrunk the database and thereby moved a
+/// large part of it into the undo log.
 pub(crate) fn take_shrunk() -> bool {
     HAS_SHRUNK.take()
 }
 
-/// Passes on the result of a write, and notes if the past lacks it.
+/// Returns the result of a write unchanged. Records for this thread whether the undo log could not
+/// keep the write, and whether the write shrank the database substantially.
 pub(super) fn noted(
     shared: &SharedState,
     result: Result<Answer, ProposeError>,

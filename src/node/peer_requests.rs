@@ -1,6 +1,10 @@
-//! Turns requests and responses from other nodes into events for the consensus thread.
+//! Connects `transport` to the rest of the node by implementing its traits.
 //!
-//! This code runs on the threads of the listener and the links.
+//! `PeerInbox` turns requests and responses from other nodes into events for the consensus thread.
+//! `SnapshotProvider` and `BodyRefs` supply the data for outgoing transfers: snapshots of the
+//! database, and detached bodies (files that log entries refer to by SHA-256).
+//!
+//! This code runs on the threads of the HTTP listener and of the outgoing peer connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -76,12 +80,14 @@ impl Inbox for PeerInbox {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
         self.shared.consensus.with_raft(|view| {
             let knows = view.membership.find(sender).is_some();
-            // Such a node is not told of a removal: it finds its successor, and waits for a rejoin.
+            // A member from before a takeover (a manual failover) is not informed that it was
+            // removed. Instead it discovers the successor cluster and waits for a rejoin.
             let mut former = view.membership.takeover.iter().flat_map(|it| &it.former);
             if former.any(|one| one.node_id() == *sender) {
                 return Known::Stranger;
             }
-            // A sender with a newer membership may belong to it. Body transfers carry no index.
+            // A sender with a newer membership may have been added by that membership, so only a
+            // sender that is behind counts as removed. Body transfers carry no index.
             let is_behind = (1..view.membership_index).contains(&membership_index);
             let is_committed = view.membership_index <= view.commit;
             if !knows && is_behind && is_committed {
@@ -214,7 +220,7 @@ impl SnapshotSource for SnapshotProvider {
             let text = format!("the database of this node is damaged: {damage}");
             return Err(io::Error::other(text));
         }
-        // Only a nearly full disk cancels the pin for a member.
+        // A pin for a member is cancelled only if the disk is nearly full.
         let order = |it: Unpinned, reply| WriterOrder::Pin { connection: it.for_member(), reply };
         let pinned = backups::pin_by(&self.readers, &self.orders, order);
         let snapshot = pinned.map_err(io::Error::other)?;

@@ -1,8 +1,14 @@
-//! A write on its way from the caller to the log, together with the channel for its answer.
+//! The forms that a write takes between its caller and the log, each with its reply channel.
 //!
-//! A `Proposal` becomes a `WriterRequest` if the leader has to run SQL for it. The results of
-//! several requests share one `NewEntry`. Their bytes count as in flight until the callers have an
-//! answer.
+//! 1. A `Proposal` is a command that is to be appended to the log.
+//! 2. If the leader must run SQL for it, the proposal becomes a `WriterRequest`. The writer thread
+//!    runs the request in the draft (the leader's copy-on-write overlay of the database), which
+//!    yields an `ExecutedRequest`.
+//! 3. Several executed requests share one `PreparedEntry` with their changed pages.
+//! 4. The writer appends that as a `NewEntry`, and responds to the callers once it is applied.
+//!
+//! The bytes of a write count as in flight until its caller has a response. `SharedState::admit`
+//! refuses new writes if too many bytes are in flight or disk space is low.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,13 +41,15 @@ pub(super) struct Proposal {
     /// The encoded entry, with a placeholder for the stamp.
     pub(super) body: Vec<u8>,
     pub(super) reply: ReplyTo,
-    /// Keeps the command's detached body until the log entry holds a reference.
+    /// Keeps the command's detached body (the file that it refers to by SHA-256) alive until the
+    /// log entry holds a reference.
     pub(super) staged: Option<Arc<StagedBody>>,
     pub(super) allowance: Allowance,
 }
 
 impl Proposal {
-    /// The proposal of one caller. `payload` is what the log keeps of its request.
+    /// Creates the proposal of a single caller. `payload` is the form of the request that the log
+    /// stores.
     pub(super) fn new(
         work: Work,
         payload: &[u8],
@@ -53,8 +61,8 @@ impl Proposal {
         Self { command, body, reply: ReplyTo::One(reply), staged: None, allowance }
     }
 
-    /// Replaces the changes of an outdated draft with an entry that changes nothing. Applying that
-    /// entry tells the writer that the database is current, and that the requests can run again.
+    /// Replaces the changes of an outdated draft with a no-op entry. When the writer applies that
+    /// entry, it knows that its database is current and that the requests can run again.
     pub(super) fn discard_draft(&mut self) {
         self.command.work = Work::Read;
         self.body = self.command.encode(b"[]");
@@ -63,25 +71,28 @@ impl Proposal {
         }
     }
 
-    /// The entry that must be the last one in the log.
+    /// Returns the entry that this proposal must directly follow in the log, if there is such a
+    /// condition.
     pub(super) fn follows(&self) -> Option<EntryId> {
         self.staged.as_ref()?.follows
     }
 
-    /// Sends an error to the caller, if it still waits. Drops the body first, so that the caller
-    /// holds the last reference and the file is not deleted on this thread.
+    /// Sends an error to the caller, if the caller still waits. Drops the detached body first, so
+    /// that the caller holds the last reference and the file is not deleted on this thread.
     pub(super) fn refuse(self, error: ProposeError) {
         drop(self.staged);
         self.reply.send(Err(error));
     }
 }
 
+/// What the writer thread runs for a request.
 pub(super) enum WriteJob {
     Batch(Arc<Batch>),
     /// An uploaded SQL script of any size.
     Script(Arc<StagedBody>),
-    /// Steps of a session.
+    /// Statements of a session, whose state can span requests.
     Call(Arc<SessionRequest>),
+    /// A change of the cluster state: users, backup targets, settings or locks.
     State(StateChange),
 }
 
@@ -96,38 +107,45 @@ pub(super) struct WriterRequest {
     /// Bytes counted as in flight while the request waits.
     pub(super) bytes: u64,
     pub(super) allowance: Allowance,
+    /// Whether the request may trim the undo log to obtain disk space.
     pub(super) past_use: PastUse,
     pub(super) options: WriteOptions,
+    /// The request's item in the list of running work, through which it can be killed.
     pub(super) work: CurrentWork,
 }
 
-/// A write that has waited less begins unchecked. So ordinary writes cost no system call, and a
-/// client that closes its side of the connection early, as `nc` does, still writes.
+/// The writer checks whether a client has disconnected only if its write has waited longer than
+/// this. Ordinary writes therefore cost no system call, and a client that closes its side of the
+/// connection early, as `nc` does, can still write.
 const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 
-/// The conditions under which a queued write is dropped instead of run.
+/// Per-request options for the writer, including the conditions under which a waiting write is
+/// dropped instead of run.
 #[derive(Clone, Default)]
 pub(crate) struct WriteOptions {
-    /// Who has sent a script or a database file. A batch has it in its payload.
+    /// The sender of a script or a database file. A batch has its sender in its payload instead.
     pub(crate) upload_sender: Option<WriteSender>,
-    /// Whether it is a batch of the queue, which may hold several requests.
+    /// Whether the write is a batch of the write queue, which may hold several requests.
     pub(crate) is_queued: bool,
-    /// The request is dropped if it still waits to run then.
+    /// The request is dropped if it has not begun to run by this time.
     pub(crate) begin_by: Option<Instant>,
-    /// When the request arrived, and whether its client has gone.
+    /// When the request arrived, and a check of whether its client has disconnected.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<IdempotencyKey>>,
     pub(crate) report: Option<Arc<RequestReport>>,
-    /// When it arrived, if it is a barrier: an empty write that only waits for the earlier ones.
+    /// The arrival time, if the request is a barrier: an empty write that only waits for earlier
+    /// writes.
     pub(crate) barrier_since: Option<Instant>,
-    /// Whether it writes only locks.
+    /// Whether the request writes only locks.
     pub(crate) is_lock_request: bool,
-    /// Whether it is the script for which other writes may be waiting.
+    /// Whether the request may run while other writes are paused, because it is the script for
+    /// which they were paused.
     pub(crate) passes_hold: bool,
 }
 
 impl WriteOptions {
-    /// Whether it is a barrier, and all writes before it will be checked before they begin.
+    /// Whether this is a barrier that has waited for more than `ABANDONED_AFTER`, so that every
+    /// earlier write will be checked for a disconnected client before it begins.
     pub(super) fn is_old_barrier(&self) -> bool {
         self.barrier_since.is_some_and(|at| os::since(at) > ABANDONED_AFTER)
     }
@@ -206,12 +224,13 @@ impl WriterRequest {
         if let WriteJob::Call(session_request) = &self.job { Some(session_request) } else { None }
     }
 
-    /// The only term in which it may commit, if it has a ticket.
+    /// Returns the only term in which the request may commit, if it has a ticket (with which a
+    /// client can look up the outcome after losing the response).
     pub(super) fn ticket_term(&self) -> Option<Term> {
         Some(self.session_request()?.ticket.as_ref()?.term)
     }
 
-    /// Whether it belongs to a transaction that is open in the draft, or was.
+    /// Whether the request continues a transaction that is, or was, open in the draft.
     pub(super) fn continues(&self) -> bool {
         self.session_request().is_some_and(|session_request| session_request.call.continues)
     }
@@ -227,12 +246,13 @@ impl WriterRequest {
         self.work.as_ref().is_some_and(|work| work.is_killed())
     }
 
-    /// Returns false if it is killed. Otherwise its entry may be proposed.
+    /// Returns false if the request has been killed. Otherwise it can no longer be killed, and its
+    /// entry may be proposed.
     pub(super) fn begin_commit(&self) -> bool {
         self.work.as_ref().is_none_or(|work| work.begin_commit())
     }
 
-    /// Lets it be killed again, because no entry of it has had an effect.
+    /// Makes the request killable again, because none of its entries has had an effect.
     pub(super) fn cancel_commit(&self, phase: WorkPhase) {
         if let Some(work) = &self.work {
             work.facts().phase = phase;
@@ -245,7 +265,7 @@ impl WriterRequest {
         self.refuse(shared, ProposeError::Refused(why.unwrap_or_default()));
     }
 
-    /// Answers a request that has committed nothing.
+    /// Responds to a request that has committed nothing.
     pub(super) fn answer_without_entry(self) {
         drop(self.reply.send(Ok(Answer { index: 0, outcomes: Vec::new() })));
     }
@@ -258,7 +278,8 @@ impl WriterRequest {
     }
 }
 
-/// Shows that this thread's work waits for the writer.
+/// Marks the current thread's item in the list of running work as waiting for the writer, and
+/// returns that item.
 fn waiting_work(job: &WriteJob) -> CurrentWork {
     let work = running::current()?;
     let mut facts = work.facts();
@@ -282,7 +303,7 @@ pub(super) struct ExecutedRequest {
 }
 
 impl ExecutedRequest {
-    /// The memory of its results.
+    /// Returns the memory that the results occupy, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let of_batch = || self.outcomes.iter().map(Outcome::bytes).sum();
         self.request.session_request().map_or_else(of_batch, SessionRequest::result_bytes)
@@ -301,11 +322,12 @@ pub(super) struct ExecutedBatch {
     pub(super) ran: Vec<ExecutedRequest>,
     /// Counts this entry in `Writer::under_way` until it is applied.
     pub(super) under_way: Option<Arc<()>>,
-    /// The only term in which its entry may be proposed.
+    /// The only term in which the entry may be proposed.
     pub(super) required_term: Option<Term>,
-    /// Its draft did not fit the log, so its entry is empty and the requests must run again.
+    /// The draft was not based on the end of the log, so the entry is empty and the requests must
+    /// run again.
     pub(super) is_outdated: bool,
-    /// The memory of the outcomes.
+    /// Reserves the memory of the outcomes in the memory budget.
     pub(super) _memory: Reservation,
 }
 
@@ -322,7 +344,7 @@ impl ExecutedBatch {
 /// An entry to append, or one read back from the log.
 pub(super) struct NewEntry {
     pub(super) entry: Entry,
-    /// Proposed by this node, and counted as in flight until `end_in_flight`.
+    /// Whether this node proposed the entry. If so, it counts as in flight until `end_in_flight`.
     pub(super) is_own: bool,
     /// Set on the leader while a caller waits for the outcome.
     pub(super) waiting: Option<PendingReply>,
@@ -399,13 +421,15 @@ impl ReplyTo {
 /// Limit on the bytes of unapplied writes, so that a stalled disk cannot exhaust memory.
 pub(super) const BYTES_IN_FLIGHT_MAX: u64 = 512 << 20;
 
-/// Fewer callers are answered sooner by the writer itself.
+/// With fewer callers than this, the writer responds faster itself than through `AnswerQueue`.
 const CALLERS_MIN: usize = 8;
 
-/// With smaller changes for each caller, the cores are the limit and not the writer.
+/// With smaller changes per caller, the CPU cores are the bottleneck rather than the writer thread,
+/// so `AnswerQueue` is not used.
 const BYTES_PER_CALLER_MIN: usize = 512;
 
 impl SharedState {
+    /// Like `admit_bytes`, but always admits a proposal that must follow a specific entry.
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         if proposal.follows().is_some() {
             return Ok(());
@@ -413,13 +437,17 @@ impl SharedState {
         self.admit_bytes(proposal.body.len() as u64, proposal.allowance)
     }
 
+    /// Checks whether a write of `write_bytes` may be accepted now. Fails during a rebuild of the
+    /// database, if too many bytes are in flight, or if the leader's disk space is low even without
+    /// the undo log.
     pub(super) fn admit_bytes(&self, own: u64, allowance: Allowance) -> Result<(), ProposeError> {
         if self.rebuild.get().is_running {
             let text = "this node rebuilds its database after damage; try again later";
             return Err(ProposeError::NotReady(text.to_owned()));
         }
         let bytes = self.bytes_in_flight() + own;
-        // Writes whose callers have given up hold no part of the budget any more.
+        // A separate limit is needed because writes whose callers have given up no longer hold any
+        // of the memory budget.
         let bytes_max = BYTES_IN_FLIGHT_MAX.min(memory::shares().requests.bytes());
         if bytes > bytes_max && bytes > own || bytes > BYTES_IN_FLIGHT_MAX {
             return Err(ProposeError::Refused(format!(
@@ -438,14 +466,15 @@ impl SharedState {
     }
 }
 
-/// Gives the callers of a large entry their results, on a thread beside the writer. Waking a caller
-/// costs a system call, and often the core. For 64 callers that is a fifth of the writer's time.
+/// The queue of the `answers` thread, which sends the results of a large entry to its callers
+/// concurrently with the writer. Waking a caller costs a system call and often the CPU core, which
+/// for 64 callers adds up to a fifth of the writer's time.
 ///
-/// This is the queue of the thread, which ends with it. Each caller has at most one request in it.
+/// The thread exits when the queue is dropped. Each caller has at most one request in the queue.
 pub(super) struct AnswerQueue(Option<Sender<(ExecutedBatch, Answer)>>);
 
 impl AnswerQueue {
-    /// Without a thread, the writer answers all callers.
+    /// Starts the thread. If no thread can be used, the writer responds to all callers itself.
     pub(super) fn start() -> Self {
         let (queue, queued) = unbounded::<(ExecutedBatch, Answer)>();
         let answer = move || queued.iter().for_each(|(runs, answer)| runs.answer(&Ok(answer)));
@@ -453,7 +482,7 @@ impl AnswerQueue {
         Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
     }
 
-    /// Answers the callers of an entry of so many bytes.
+    /// Responds to the callers of an entry whose size is `bytes`.
     pub(super) fn send(&self, waiting: PendingReply, answer: Answer, bytes: usize) {
         match (&self.0, waiting) {
             (Some(queue), PendingReply { reply: ReplyTo::Each(mut runs), staged: None, .. })
@@ -469,7 +498,8 @@ impl AnswerQueue {
     }
 }
 
-/// A statement that the node runs by itself, and its payload. It must need no escape in JSON.
+/// Returns the batch and the log payload for a statement that the node itself issues. `sql` must
+/// not need escaping in JSON.
 pub(super) fn own_statement(sql: &str) -> (Batch, Vec<u8>) {
     let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
     (batch, format!("[\"{sql}\"]").into_bytes())

@@ -1,7 +1,10 @@
-//! Remembers that acknowledged writes may have been dropped, until `backups sync` has said so.
+//! Remembers that acknowledged writes of the write queue may have been dropped, until
+//! `backups sync` has reported the loss.
 //!
-//! A crash drops the queue too. So the empty file `queued` exists from the first queued write until
-//! a sync or a stop finds nothing left to write or to report.
+//! The queue acknowledges writes before they are committed, and a crash drops its content. To
+//! detect that, the empty marker file `queued` exists from the first queued write until a sync or a
+//! clean stop finds nothing left to write or to report. A marker that exists at startup counts as a
+//! loss.
 
 use std::path::{Path, PathBuf};
 
@@ -13,8 +16,9 @@ const NAME: &str = "queued";
 pub(crate) struct QueueLosses {
     path: PathBuf,
     is_marked: bool,
-    /// The number of the last loss, from 1.
+    /// The sequence number of the last loss, counted from 1; 0 if there was none.
     last: u64,
+    /// The sequence number of the last loss that has been reported.
     reported: u64,
 }
 
@@ -25,7 +29,8 @@ impl QueueLosses {
         Self { path, is_marked, last: is_marked.into(), reported: 0 }
     }
 
-    /// Must come before a write is acknowledged. A node with a full disk still queues.
+    /// Creates the marker file. Must be called before a queued write is acknowledged. A failure is
+    /// ignored, so that a node with a full disk still queues writes.
     pub(crate) fn mark(&mut self) {
         self.is_marked = self.is_marked
             || File::create(&self.path).and_then(|_| durable::sync_folder_of(&self.path)).is_ok();
@@ -39,14 +44,16 @@ impl QueueLosses {
         self.reported = loss.clamp(self.reported, self.last);
     }
 
-    /// Removes the file, unless a loss is still to be reported.
+    /// Records that the queue is empty. Removes the marker file unless a loss is still to be
+    /// reported.
     pub(crate) fn note_empty(&mut self) {
         if self.unreported().is_none() && std::mem::take(&mut self.is_marked) {
-            // A file that stays only causes a needless report.
+            // A leftover marker only causes a needless report.
             durable::remove(&self.path).ok();
         }
     }
 
+    /// Returns the sequence number of the last loss, unless it has been reported.
     pub(crate) fn unreported(&self) -> Option<u64> {
         (self.last > self.reported).then_some(self.last)
     }

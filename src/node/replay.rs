@@ -1,4 +1,9 @@
-//! Applies log entries to a database outside a running node: for a rescue, or from an archive.
+//! Applies log entries to a database outside a running node.
+//!
+//! `rescue` uses this to bring a stopped node's database up to the end of its log, and a restore
+//! uses it to apply archived entries to a backup. The entries go through the same `StateMachine` as
+//! on a node, so the result is the same. For speed, consecutive entries that hold their pages
+//! inline share one transaction.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader};
@@ -17,7 +22,7 @@ use crate::os::fs::{self, File};
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::storage::{Entry, durable};
 
-/// Page entries that may share a transaction. More would hardly save time.
+/// Maximum number of page entries in one transaction. More would hardly save time.
 const ENTRIES_AT_ONCE: usize = 1024;
 
 /// The WAL is copied into the database at this size, which limits the disk space of a replay.
@@ -34,17 +39,19 @@ pub enum Unapplied {
     Disk(String),
 }
 
-/// Returns the verified file of the detached body with this SHA-256.
+/// Returns the path of the verified detached body (a file that an entry refers to) with this
+/// SHA-256.
 pub type BodyOf<'a> = &'a dyn Fn(&str) -> Result<PathBuf, String>;
 
-/// A database in a scratch folder, which no other thread uses.
+/// A database in a temporary directory, which no other thread uses.
 pub struct Replay {
     machine: StateMachine,
+    /// The indexes of entries that are to be skipped instead of applied.
     pub(super) skipped: BTreeSet<Index>,
 }
 
 impl Replay {
-    /// Opens the database in `folder`, or creates an empty one.
+    /// Opens the database in `dir`, or creates an empty database there.
     pub fn open(folder: &Path) -> Result<Self, String> {
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
@@ -61,8 +68,8 @@ impl Replay {
     /// Applies the next entries. After an error, all entries before the failing one are applied.
     pub fn apply(&mut self, mut entries: &[Entry], body_of: BodyOf<'_>) -> Result<(), Unapplied> {
         while let Some(first) = entries.first() {
-            // A shared transaction that fails changes nothing, and one entry alone shows the
-            // reason.
+            // A shared transaction that fails changes nothing, so retry the first entry alone to
+            // find the failing entry and its error.
             let count = match self.write_together(entries) {
                 Ok(count @ 1..) => count,
                 Ok(0) | Err(_) => self.apply_one(first, body_of).map(|()| 1)?,
@@ -75,7 +82,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Reads every page, and returns whether all have their checksums.
+    /// Reads every page, and returns whether all pages match their checksums.
     pub(crate) fn is_sound(&mut self) -> bool {
         let readers = self.machine.readers();
         let slice = snapshot::connect(&readers.path()).and_then(|it| self.machine.pin_slice(it));
@@ -83,7 +90,7 @@ impl Replay {
         !readers.is_unproven() && read.is_ok_and(|read| read.findings.is_empty())
     }
 
-    /// Closes the database and returns its file, which then stands alone.
+    /// Closes the database and returns the path of its file, which then needs no WAL.
     pub fn finish(mut self) -> Result<PathBuf, String> {
         let done = self.machine.checkpoint(Duration::ZERO).map_err(|fault| fault.to_string())?;
         if !done.complete {
@@ -95,7 +102,8 @@ impl Replay {
         Ok(database)
     }
 
-    /// Writes the leading entries that hold their pages themselves. Returns how many it wrote.
+    /// Applies the leading entries that hold their pages inline, in one transaction. Returns their
+    /// number.
     fn write_together(&mut self, entries: &[Entry]) -> Result<usize, Unapplied> {
         let mut run: Vec<_> = entries.iter().take(ENTRIES_AT_ONCE).map_while(own_pages).collect();
         let mut tasks: Vec<PagesTask<'_>> = run
@@ -154,7 +162,7 @@ impl Replay {
     }
 }
 
-/// Decodes an entry if it holds its changed pages itself.
+/// Decodes an entry that holds its changed pages inline. Returns `None` for any other entry.
 fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
     let command = Command::decode(entry.command()?).ok()?;
     let Work::Pages(pages) = command.work else { return None };
@@ -163,6 +171,7 @@ fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
 }
 
 impl Unapplied {
+    /// Fails if any entry was based on pages that differ from this database's.
     pub(crate) fn check(written: &[Written]) -> Result<(), Self> {
         if written.contains(&Written::Differs) { Err(Self::differs()) } else { Ok(()) }
     }

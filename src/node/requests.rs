@@ -1,6 +1,7 @@
-//! Request, response and error types of a node.
+//! The request, response and error types that the HTTP API exchanges with a node through `Handle`.
 //!
-//! They are separate from the threads, so the HTTP API can be understood from this file alone.
+//! They are kept apart from the code of the threads, so that this file alone describes the
+//! interface.
 
 use std::io::Read;
 use std::time::Duration;
@@ -74,9 +75,9 @@ pub enum Allowance {
 /// The result of a request.
 #[derive(Debug)]
 pub struct Answer {
-    /// The entry's index; 0 when the request made none.
+    /// The index of the request's log entry; 0 if the request produced no entry.
     pub index: Index,
-    /// One for each statement.
+    /// One outcome for each statement.
     pub outcomes: Vec<Outcome>,
 }
 
@@ -145,7 +146,7 @@ impl From<readers::ReadError> for ReadError {
 /// The format of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// The database file, WAL flag set (what `fmt=binary` gives).
+    /// The database file with the WAL flag set, as returned for `fmt=binary`.
     Binary,
     /// The database file in rollback-journal mode.
     Delete,
@@ -158,7 +159,7 @@ pub enum Format {
     },
 }
 
-/// A backup about to be sent: pinned to one raft index.
+/// A backup that is ready to be sent. It holds the database as of one Raft index.
 pub struct Backup {
     /// The last entry that the backup includes.
     pub id: EntryId,
@@ -215,7 +216,7 @@ impl BackupError {
 /// Why a load failed. The old database is unchanged unless the error says otherwise.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoadError {
-    /// The upload itself failed (client gone, cut short).
+    /// The upload itself failed, because the client disconnected or the data was truncated.
     Upload(String),
     /// The file is invalid.
     BadFile(String),
@@ -251,7 +252,8 @@ pub enum MemberError {
 }
 
 impl MemberError {
-    /// The successor did not begin its election within an election timeout.
+    /// Returns the error for a leadership transfer whose successor did not begin its election
+    /// within an election timeout.
     pub(super) fn late_hand_over() -> Self {
         Self::Refused("leadership was not taken over in time; this node goes on leading".to_owned())
     }
@@ -261,7 +263,7 @@ impl MemberError {
     }
 }
 
-/// Why a digest failed.
+/// Why computing the digest (a checksum of the database's content) failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DigestError {
     /// The requested entry was not applied in time.

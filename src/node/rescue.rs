@@ -1,12 +1,14 @@
 //! `quorlited rescue DIR FILE` exports all data of a stopped node as one SQLite file.
 //!
-//! It is meant for when the other nodes are lost. A node's database may lack acknowledged writes,
-//! because only a leader knows which of the last entries are committed. So rescue applies every
-//! entry, including those that were never acknowledged.
+//! The command is meant for when the other nodes are lost. A node's database may be missing
+//! acknowledged writes, because only a leader knows which of the last entries are committed. A
+//! rescue therefore applies every entry in the log, including entries that were never acknowledged.
 //!
-//! The data directory is only read. Its files are copied, because opening SQLite or the log
-//! writes to them. `replay` applies the log to the newest proved state of the copied database and
-//! its WAL. If that is damaged, `salvage` does, and the rows that are left are copied one by one.
+//! The data directory is only read. Its files are copied to a temporary directory, because opening
+//! SQLite or the log writes to them. `replay` then applies the log to the newest state of the
+//! copied database and WAL that checksums verify. If that state is damaged, `salvage` applies the
+//! log to the surviving pages instead, and the remaining rows are copied one by one into a new
+//! file.
 
 use std::ffi::OsString;
 use std::io;
@@ -35,7 +37,7 @@ use crate::util::advice::advice;
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 
-/// The way around a loss.
+/// Advice that is printed if data was lost.
 const DAMAGED_PAGES: &str = "A backup or an archive may have what is lost. If the node starts, \
      `quorlite repair --from BACKUP` puts damaged pages back and keeps all writes";
 
@@ -43,19 +45,19 @@ const UNPROVED_FRAMES: &str = "The WAL has transactions that no checksum in db/m
      and they are left out. They may be older or newer. To compare, copy the folder db, and open the \
      copy with sqlite3";
 
-/// More numbers of pages would fill the screen.
+/// Maximum number of page numbers in a report. More would fill the screen.
 const NAMED_MAX: usize = 10;
 
-/// The kernel fails reads in blocks of this size.
+/// The granularity at which the kernel reports read errors.
 const BLOCK_BYTES: usize = 4096;
 
 const READ_BYTES: usize = 4 << 20;
 
-/// Folders of the data directory that are copied.
+/// The subdirectories of the data directory that are copied.
 const DATABASE: &str = "db";
 const LOG: &str = "raft";
 
-/// Suffix of the scratch directory's name.
+/// Suffix of the temporary directory's name.
 const ENDING: &str = ".rescue";
 
 /// The result of a rescue.
@@ -75,7 +77,7 @@ pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
 
 /// Like [`rescue`], for a `file` in the data directory. The caller holds that directory's lock.
 pub(super) fn in_place(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
-    // A crash may have left it.
+    // A crash may have left the temporary directory behind.
     fs::remove_dir_all(RescueScratch::folder_for(file)).ok();
     export(directory, file)
 }
@@ -117,17 +119,18 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
 /// A database that is ready to become the output file.
 struct RescuedState {
     database: PathBuf,
-    /// The entry of the database files and the last applied one, if they are known.
+    /// The index at which the database files were and the index of the last applied entry, if
+    /// known.
     entries: Option<(Index, Index)>,
     /// Why later entries are missing.
     problems: Vec<String>,
-    /// What else is missing or in doubt.
+    /// Other data that is missing or unreliable.
     losses: Vec<String>,
-    /// What costs no data.
+    /// Remarks that imply no loss of data.
     notes: Vec<String>,
 }
 
-/// Builds the output file from the scratch copy.
+/// Builds the output file from the temporary copy.
 fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescued, StartError> {
     let frames = scratch.fill(directory, file, 1)?;
     let mut state = match replay_sound(directory, scratch)? {
@@ -143,7 +146,7 @@ fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescu
     Ok(Rescued { text: text + forget::settings_warning(directory), is_whole })
 }
 
-/// Returns `None` if the database is damaged.
+/// Applies the log to an intact database. Returns `None` if the database is damaged.
 fn replay_sound(
     directory: &Path,
     scratch: &RescueScratch,
@@ -163,12 +166,15 @@ fn replay_sound(
     Ok(Some(RescuedState { database, entries, problems, losses: Vec::new(), notes }))
 }
 
+/// Applies the log to the surviving pages of a damaged database, and copies the readable rows into
+/// a new file.
 fn salvage_damaged(
     directory: &Path,
     file: &Path,
     scratch: &RescueScratch,
 ) -> Result<RescuedState, StartError> {
-    // The first attempt has written to the copies. The pages and the new file both need space.
+    // Copy again, because the first attempt has modified the copies. Both the surviving pages and
+    // the new file need space.
     scratch.fill(directory, file, 2)?;
     let mut remains = DatabaseRemains::of_folder(&scratch.database()).map_err(start_error)?;
     durable::remove_folder(&scratch.database()).map_err(start_error)?;
@@ -201,7 +207,9 @@ fn salvage_damaged(
     Ok(RescuedState { database, entries, problems, losses, notes })
 }
 
-/// Reads the log from the checkpoint on. If the pages may be of other states, it begins earlier.
+/// Reads the log from the checkpoint onwards, and determines how its start relates to the pages. If
+/// the pages may belong to different states, reading starts at the beginning of the log where
+/// possible.
 fn log_for(
     remains: &DatabaseRemains,
     directory: &Path,
@@ -224,7 +232,8 @@ fn log_for(
     Ok((scratch.read_log(directory, after)?, start))
 }
 
-/// Returns a note on the lost pages, and the doubts about the others.
+/// Returns the report lines about lost pages, and the lines about pages that may be wrong or
+/// outdated.
 fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
     let describe = |proof, what: &str| {
         let named = remains.pages_with(proof).take(NAMED_MAX).map(|page| page.to_string());
@@ -241,8 +250,10 @@ fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
     (describe(PageProof::Lost, "that fail their checksums"), doubts)
 }
 
+/// Describes the damage to the log, if there is any.
 fn damage_of(found: &Salvage, begins_log: bool) -> Option<String> {
-    // A database from the leader may have replaced the whole log.
+    // A snapshot from the leader may have replaced the whole log, which then need not contain the
+    // checkpoint's entry.
     let loss = if found.misses_checkpoint() && begins_log { None } else { found.loss.clone() };
     loss.or_else(|| found.garbled.clone())
 }
@@ -266,6 +277,8 @@ fn apply_all(
     Ok(None)
 }
 
+/// Describes why the entry at `index` cannot be applied. Returns `Err` if the cause is the local
+/// disk.
 fn stopped_at(index: Index, why: Unapplied) -> Result<String, StartError> {
     match why {
         Unapplied::Disk(why) => Err(StartError(why)),
@@ -282,9 +295,11 @@ fn body_in(directory: &Path, sha256: &str) -> Result<PathBuf, String> {
     path.ok_or_else(|| format!("the file bodies/{sha256} that it needs is missing or damaged"))
 }
 
+/// Checks the database's integrity and returns the warnings. Fails if it is damaged.
 fn warnings_of(database: &Path) -> Result<Vec<String>, load::LoadError> {
     let verdict = load::examine(database, || true)?;
-    // The rows are all there, which is what a rescue is for.
+    // Damage to an index is only a warning, because all rows are present, which is the goal of a
+    // rescue.
     let broken = verdict.index_damage.as_deref().map(load::broken_index);
     let warnings = verdict.warnings.into_iter().chain(broken);
     Ok(warnings.map(|warning| format!("The database is sound, but: {warning}")).collect())
@@ -361,8 +376,9 @@ impl RescueScratch {
         Ok(Self { folder })
     }
 
-    /// Makes new copies, if there is space for the log and so many databases. Their mark covers
-    /// all of the WAL that is proved.
+    /// Makes fresh copies of the database files, if there is space for the log and for `databases`
+    /// times the database. The checkpoint record (`Mark`) of the copy is advanced to cover the
+    /// whole verified part of the WAL.
     fn fill(
         &self,
         directory: &Path,
@@ -389,7 +405,7 @@ impl RescueScratch {
         self.folder.join(DATABASE)
     }
 
-    /// Replaces scratch paths in a message with the original paths.
+    /// Replaces temporary paths in a message with the original paths.
     fn with_original_paths(&self, directory: &Path, text: &str) -> String {
         text.replace(&self.folder.display().to_string(), &directory.display().to_string())
     }
@@ -447,8 +463,8 @@ fn check_disk_space(
     )))
 }
 
-/// Copies a file with its modification time, which the database's mark records.
-/// What the disk cannot read becomes zeros.
+/// Copies a file with its modification time, because the database's checkpoint record stores that
+/// time. Unreadable blocks become zeros.
 fn copy_with_time(from: &Path, to: &Path) -> io::Result<()> {
     let (found, copy) = (fs::metadata(from)?, File::create(to)?);
     let modified = found.modified()?;

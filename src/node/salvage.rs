@@ -1,7 +1,10 @@
-//! Applies log entries to what is left of a database. A lost page stays lost, and stops nothing.
+//! Applies log entries to the surviving pages of a damaged database (`DatabaseRemains`). `rescue`
+//! falls back on this if a normal replay is impossible. A lost page stays lost, but does not stop
+//! the replay.
 //!
-//! An entry holds the new bytes of its ranges. So a log that begins at or before the state of the
-//! pages gives the right result, even if that state is unknown or the pages are of several.
+//! An entry holds the new bytes of the ranges that it changes, so applying it again is harmless. A
+//! log that begins at or before the state of the pages therefore gives the right result, even if
+//! that state is unknown or the pages belong to several different states.
 
 use std::io::{self, BufRead, BufReader};
 
@@ -16,22 +19,23 @@ use crate::storage::{Entry, Reader};
 /// Bytes of entries that are read at a time.
 const READ_BYTES: usize = 256 << 10;
 
-/// What is known of the first entry.
+/// How the first entry to be applied relates to the state of the pages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplayStart {
-    /// It follows the state of the pages.
+    /// The entry directly follows the state of the pages.
     Exact,
-    /// The pages may have it already, and the log reaches at least as far as they do.
+    /// The pages may already include the entry, and the log extends at least to their state.
     Early,
-    /// Nothing. The entries before the first that fits are passed.
+    /// The relation is unknown. Entries are skipped until one matches the pages.
     Unknown,
 }
 
+/// Applies a range of the log to the surviving pages.
 pub(super) struct RemainsReplay<'r> {
     remains: &'r mut DatabaseRemains,
     body_of: BodyOf<'r>,
     start: ReplayStart,
-    /// `None` until an entry shows it.
+    /// The database checksum that the next page entry must start from; `None` until it is known.
     chain: Option<u64>,
     pub(super) applied: Index,
 }
@@ -48,10 +52,12 @@ impl<'r> RemainsReplay<'r> {
         Self { chain: known.and_then(|it| it.chain), remains, body_of, start, applied }
     }
 
-    /// After an error, all entries before the failing one are applied.
+    /// Applies the entries up to `last`. After an error, all entries before the failing entry are
+    /// applied.
     pub(super) fn run(&mut self, log: &Reader, last: Index) -> Result<(), Unapplied> {
         if self.start == ReplayStart::Early {
-            // To stop halfway would leave old bytes in the pages.
+            // Check first that every entry can be applied again, because stopping halfway would
+            // leave outdated bytes in the pages.
             each_entry(log, (self.applied, last), &mut |entry| {
                 if !self.can_repeat(entry) {
                     self.start = ReplayStart::Unknown;
@@ -69,6 +75,7 @@ impl<'r> RemainsReplay<'r> {
         })
     }
 
+    /// Whether the entry can be applied to pages that may already include it.
     fn can_repeat(&self, entry: &Entry) -> bool {
         work_of(entry).is_ok_and(|work| match work {
             Work::Read | Work::Begin { .. } => true,
@@ -89,7 +96,7 @@ impl<'r> RemainsReplay<'r> {
             Work::Batch(_) | Work::Script { .. } => {
                 return Err(Unapplied::Entry("its SQL cannot run beside lost pages".to_owned()));
             }
-            // Every node has skipped it.
+            // The entry does not start from the current checksum, so every node has skipped it.
             Work::Pages(pages) if self.chain.is_some_and(|chain| chain != pages.from) => {}
             Work::Pages(pages) => self.patch(entry, &pages)?,
         }

@@ -1,4 +1,5 @@
-//! Node configuration.
+//! The configuration that the server passes to a node when it starts it, mostly from command-line
+//! flags. The settings that are replicated in the log are in the crate's `settings` module instead.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,21 +60,21 @@ pub struct ClusterSettings {
     pub join: Vec<String>,
     /// The service that finds the other nodes, in place of `join`.
     pub discovery: Option<Discovery>,
-    /// The id of a new node that was given none, in place of its Raft address.
+    /// The id to use instead of the Raft address for a new node that has no configured id.
     pub new_id: Option<String>,
-    /// Attempts to join, for each address.
+    /// Number of join attempts for each address.
     pub join_attempts: u32,
-    /// The attempts to join begin only when one of the names resolves.
+    /// Whether join attempts begin only once one of the host names resolves.
     pub waits_for_names: bool,
     /// Time between join attempts.
     pub join_interval: Duration,
-    /// Number of nodes that found the cluster together; 0 disables this.
+    /// Number of nodes that bootstrap the cluster together; 0 disables this.
     pub bootstrap_expect: usize,
     /// Time to wait for the expected nodes; `None` means no limit.
     pub bootstrap_expect_timeout: Option<Duration>,
     /// Whether this node joins as a voter.
     pub is_voter: bool,
-    /// Hand over leadership before stopping.
+    /// Transfer leadership before stopping.
     pub steps_down_on_stop: bool,
     /// Stop when removed from the cluster.
     pub stops_when_removed: bool,
@@ -81,7 +82,7 @@ pub struct ClusterSettings {
     pub leaves_on_stop: bool,
     /// Time until an unreachable voter is removed; `None` is never.
     pub reap_voters_after: Option<Duration>,
-    /// Silence after which a read replica is removed; `None` is never.
+    /// Time until an unreachable read replica is removed; `None` is never.
     pub reap_replicas_after: Option<Duration>,
     /// Idle timeout for calls to other nodes.
     pub connect_timeout: Duration,
@@ -104,11 +105,13 @@ impl std::fmt::Debug for JoinAs {
 }
 
 impl Settings {
+    /// Returns the directory of the outbox, which holds undelivered change data capture events.
     pub(super) fn outbox_folder(&self) -> PathBuf {
         self.directory.join("cdc")
     }
 
-    /// Writes stop at the limit itself, and resume only well above it.
+    /// Returns the free disk space that the outbox must leave. It is twice the limit for writes,
+    /// because writes stop at that limit and resume only well above it.
     pub(super) fn outbox_free_bytes_min(&self) -> u64 {
         self.disk.free_bytes_min.saturating_mul(2)
     }
@@ -151,14 +154,15 @@ pub struct Capture {
     pub announces_loads: bool,
 }
 
-/// What the writer needs of the server to follow the named settings.
+/// Host-specific input from the server, which the writer needs to apply the cluster's named
+/// settings.
 #[derive(Default)]
 pub(crate) struct BoxSettings {
-    /// The flags that the box was given.
+    /// The values of named settings that were given as flags on this host.
     pub(crate) flags: crate::settings::NamedValues,
-    /// Whether this is the box of `init`.
+    /// Whether this is the host on which `init` created the cluster.
     pub(crate) is_founder: bool,
-    /// Reads a value of `cdc-config`.
+    /// Parses a value of the setting `cdc-config`.
     pub(crate) capture_of: Option<fn(&serde_json::Value) -> Option<Capture>>,
 }
 
@@ -171,7 +175,8 @@ pub struct DiskLimits {
     pub reserve_bytes: u64,
 }
 
-/// The scrub schedule and rate limit.
+/// The schedule and rate limit of scrubs, the background checks of the whole database for
+/// corruption.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScrubSettings {
     /// Time between scrubs; `None` is never.

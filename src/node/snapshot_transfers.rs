@@ -1,9 +1,11 @@
 //! Tracks outgoing and incoming Raft snapshots, which are transfers of the whole database.
 //!
-//! A transfer can take hours. The entries written meanwhile must stay in the log, or the member
-//! would need one snapshot after another. So the log is kept from the snapshot's entry on, without
-//! a size limit, until the member has caught up. The writer overrides this when the disk is nearly
-//! full.
+//! A transfer can take hours. The entries written meanwhile must stay in the leader's log, or the
+//! member would need one snapshot after another. The log is therefore kept from the snapshot's last
+//! entry onwards, without a size limit, until the member has caught up. The writer overrides this
+//! when the disk is nearly full.
+//!
+//! Incoming transfers are tracked only so that the node can report their progress or refusal.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,26 +16,28 @@ use super::cluster::membership::id_of;
 use crate::os::{self, lock};
 use crate::raft::{Index, NodeId};
 
-/// How long the log is kept for a silent member, like the transport's timeout for a stalled
-/// snapshot. A member that is silent for longer rarely returns.
+/// How long the log is kept for a member that does not respond. This equals the transport's timeout
+/// for a stalled snapshot. A member that is silent for longer rarely returns.
 const SILENCE_MAX: Duration = Duration::from_mins(5);
 
-/// The lag at which a member counts as caught up. A distant member never has the newest entries.
+/// The lag below which a member counts as caught up. Some lag is allowed because a distant member
+/// never has the newest entries.
 const BEHIND_MAX: Duration = Duration::from_secs(2);
 
 /// How long a stalled incoming snapshot is still reported. The sender gives up after the same time.
 const INCOMING_SHOWN: Duration = SILENCE_MAX;
 
-/// How long a refused transfer is reported. A leader that still needs it asks again sooner.
+/// How long a refused transfer is reported. A leader that still needs the transfer retries within
+/// this time.
 const REFUSAL_SHOWN: Duration = Duration::from_secs(5);
 
-/// The running transfers. Link threads add them, the consensus thread removes them, and the writer
-/// reads them to limit compaction.
+/// The running transfers. The transport's sending threads add them, the consensus thread removes
+/// them, and the writer reads them to limit log compaction.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotTransfers {
     retentions: Mutex<BTreeMap<NodeId, LogRetention>>,
     incoming: Mutex<Option<(Instant, IncomingCopy)>>,
-    /// When and why the disk last had no space for a body or a snapshot.
+    /// The time and reason of the last transfer that was refused for lack of disk space.
     refusal: Mutex<Option<(Instant, String)>>,
 }
 
@@ -55,6 +59,7 @@ impl fmt::Display for IncomingCopy {
     }
 }
 
+/// The part of the log that is kept for one member.
 #[derive(Clone, Copy, Debug)]
 struct LogRetention {
     /// The last index that the member holds, or will hold once it has the snapshot.
@@ -126,7 +131,7 @@ impl SnapshotTransfers {
         *lock(&self.refusal) = Some((os::now(), why.to_owned()));
     }
 
-    /// Says why this node cannot take what the leader is trying to send.
+    /// Returns the reason if this node has recently refused a transfer from the leader.
     pub(super) fn refusal(&self) -> Option<String> {
         let mut refusal = lock(&self.refusal);
         refusal.take_if(|(at, _)| os::since(*at) >= REFUSAL_SHOWN);
@@ -156,7 +161,7 @@ mod tests {
         snapshot_transfers.begin(&quick, 20);
         assert_eq!(snapshot_transfers.kept_from(), Some(10));
 
-        // Neither holds anything at first. Then one gets its snapshot and catches up.
+        // At first neither member holds any entry. Then `quick` gets its snapshot and catches up.
         snapshot_transfers.review(100, |_| ReceiverState::Holding(0));
         snapshot_transfers
             .review(110, |id| ReceiverState::Holding(if *id == quick { 100 } else { 0 }));

@@ -1,7 +1,11 @@
 //! Connects the parts of a node, and starts and stops its threads.
 //!
-//! [`assemble`] runs none of these and opens no socket, so tests can step whole nodes on a
-//! simulated network.
+//! The server calls `Node::start_with` once. It opens the data directory, builds the consensus
+//! driver, the writer and the `Handle` for callers, attaches the transport, and spawns the threads.
+//! `Node::stop` shuts them down in an order that lets accepted writes finish.
+//!
+//! The building step, [`assemble`], runs none of these threads and opens no socket, so that tests
+//! can step whole nodes on a simulated network.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -49,19 +53,19 @@ const CONSENSUS_STACK_BYTES: usize = 2 << 20;
 /// continues in the background and `/readyz` reports it.
 const READY_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Polling interval for leadership at startup, short compared with a sync.
+/// Polling interval for leadership at startup. It is short compared with a disk sync.
 const LEAD_POLL_EVERY: Duration = Duration::from_millis(1);
 
-/// How long a former leader stays for the requests that are on their way to it: a long round trip.
-/// Their senders can repeat them after a refusal, but not after a closed connection.
+/// How long a former leader keeps running for requests that are already in transit to it: one long
+/// round trip. Their senders can safely retry after a refusal, but not after a closed connection.
 const HAND_OVER_LINGER: Duration = Duration::from_millis(300);
 
 /// How long a statement may keep running once shutdown begins.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the writer may take to exit after an interrupt. SQLite checks only between
-/// instructions, which are slow on values of hundreds of megabytes. A full disk or the last
-/// checkpoint adds time.
+/// How long the writer may take to exit after an interrupt. SQLite checks for interrupts only
+/// between instructions, which are slow on values of hundreds of megabytes. A full disk or the
+/// final checkpoint adds more time.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity of the consensus thread's event queue. Senders block when it is full.
@@ -92,12 +96,14 @@ impl Node {
         Self::start_capturing(settings, None)
     }
 
-    /// Does in advance what a start does to a cluster of one that is to be reset.
+    /// Empties the data directory now if the start would reset this single-node cluster anyway, so
+    /// that a restore finds the directory unused.
     pub(crate) fn reset_if_unused(settings: &Settings) -> Result<(), StartError> {
         startup::reset_if_unused(settings)
     }
 
-    /// Carries out a takeover or a rejoin that an earlier run has accepted.
+    /// Carries out a takeover (a manual failover to this node) or a rejoin that an earlier run of
+    /// the process has accepted. Returns `None` if there is none.
     pub(crate) fn run_recovery_order(
         settings: &Settings,
     ) -> Result<Option<RecoveryOutcome>, StartError> {
@@ -192,8 +198,8 @@ impl Node {
         }
     }
 
-    /// Stops the threads in order. New proposals stop, earlier ones are saved and applied, and a
-    /// final checkpoint speeds up the next start.
+    /// Stops the threads in order. New proposals are refused, earlier proposals are saved and
+    /// applied, and a final checkpoint speeds up the next start.
     pub fn stop(mut self) {
         drop(self.joining.take());
         self.handle.inner.shared.set_stopping();
@@ -210,14 +216,16 @@ impl Node {
                 log::error!("a thread of the node had panicked");
             }
         }
-        // Join maintenance last: it may wait for a VACUUM until the other threads have exited.
+        // Join the maintenance thread last, because it may wait for a VACUUM until the other
+        // threads have exited.
         drop(self.maintenance.take());
         if self.scrub.join().is_err() {
             log::error!("the scrub thread panicked");
         }
     }
 
-    /// Interrupts a statement that delays shutdown. If it is in the log, the next start reruns it.
+    /// Interrupts a statement that delays shutdown. If the statement is already in the log, the
+    /// next start runs it again.
     fn interrupt_late_statement(&self) {
         let is_late = |wait| self.writer_ended.recv_timeout(wait) == Err(RecvTimeoutError::Timeout);
         if !is_late(STATEMENT_TIMEOUT) {
@@ -291,6 +299,7 @@ fn await_lead(handle: &Handle) {
     }
 }
 
+/// The result of `assemble`: everything that the node's threads need.
 pub(super) struct NodeParts {
     pub(super) consensus: ConsensusDriver,
     pub(super) writer: Writer,
@@ -324,8 +333,8 @@ pub(super) fn assemble<T>(
     let (identity, body_refs) = (directory.identity.clone(), Arc::clone(&directory.body_refs));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);
-    // `SharedState::admit` limits the writes in this queue, and each other caller waits for its
-    // reply.
+    // This queue can be unbounded because `SharedState::admit` limits the writes in it, and every
+    // other sender waits for its reply.
     let (orders, order_queue) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
     let channels =
@@ -394,7 +403,8 @@ pub(super) fn assemble<T>(
     Ok((parts, inbound))
 }
 
-/// Publishes what keeps this node from serving: a pending restore, or another node's takeover.
+/// Publishes the conditions that keep this node from serving: a pending restore, or a takeover by
+/// another node.
 fn publish_restrictions(shared: &SharedState, settings: &Settings) -> Result<(), StartError> {
     shared.set_restoring(settings.restores);
     if let Some(successor) = files::successor(&settings.directory).map_err(start_error)? {
@@ -406,7 +416,8 @@ fn publish_restrictions(shared: &SharedState, settings: &Settings) -> Result<(),
 /// Makes reads see the same time and locks as writes.
 fn share_with_reads(readers: &Readers, shared: &Arc<SharedState>) {
     readers.set_cluster_state(shared.writer.cluster_state.clone());
-    // Threads keep the last clock that they used, and that must not keep the shared state alive.
+    // Use a weak reference, because threads keep the last clock that they used, which must not keep
+    // the shared state alive.
     let clock = Arc::downgrade(shared);
     readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |shared| shared.sql_time()));
 }

@@ -1,4 +1,7 @@
-//! Status reports for operators and monitoring, collected on request.
+//! The status types that a node reports to operators and monitoring, for example in `/status` and
+//! `/metrics`. `Handle` fills them in on request.
+//!
+//! `DiskStatus` also holds the rules by which writes are refused when disk space is low.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -68,11 +71,11 @@ pub struct Status {
 /// Another member, as this node sees it.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
-    /// Its id.
+    /// The member's id.
     pub id: String,
-    /// On a leader: the last entry that it is known to hold.
+    /// On a leader, the last entry that the member is known to hold.
     pub matched: Option<Index>,
-    /// The connections to it.
+    /// The status of the connections to the member.
     pub link: crate::transport::PeerStatus,
 }
 
@@ -138,7 +141,7 @@ impl Cluster {
     }
 }
 
-/// Bytes on the disk for each byte of an entry: in the log, in the WAL, and in the database.
+/// Disk bytes needed per byte of an entry, which is stored in the log, the WAL and the database.
 pub(super) const BYTES_EACH: u64 = 3;
 
 /// The disk space status.
@@ -150,7 +153,7 @@ pub struct DiskStatus {
     pub spare_bytes: u64,
     /// Free bytes below which writes are refused.
     pub free_bytes_min: u64,
-    /// Size of the reserve.
+    /// Size of the reserve: disk space that is set aside for recovering from a full disk.
     pub reserve_bytes: u64,
     /// Whether the reserve is allocated.
     pub is_reserve_held: bool,
@@ -178,8 +181,9 @@ impl DiskStatus {
         self.free_bytes_min > 0 && self.free_bytes < needed
     }
 
-    /// The free bytes that writes need. Once they are refused, it is a quarter of the limit more.
-    /// Free pages lower it, down to the half that the log and the WAL need.
+    /// Returns the free bytes that writes need. While writes are refused, the threshold is a
+    /// quarter higher, as hysteresis. Free pages in the database lower the threshold, but only to
+    /// half of the limit, which the log and the WAL need.
     pub(crate) fn needed(&self) -> u64 {
         let again = if self.is_short { self.free_bytes_min / 4 } else { 0 };
         let limit = self.free_bytes_min.saturating_add(again);
@@ -192,8 +196,8 @@ impl DiskStatus {
     }
 }
 
-/// Reads that hit an I/O error or corruption since startup. A bad page fails only the reads that
-/// need it.
+/// Reads that hit an I/O error or corruption since startup. A damaged page fails only the reads
+/// that need it.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFaults {
     /// The number of failed reads.
@@ -202,7 +206,7 @@ pub struct ReadFaults {
     pub last: Option<(Instant, String)>,
 }
 
-/// The status of scrubs and repairs.
+/// The status of repairs and of scrubs, the checks of the whole database for corruption.
 #[derive(Clone, Debug, Default)]
 pub struct ScrubStatus {
     /// Pages read and total pages of the running scrub.
@@ -230,7 +234,7 @@ pub struct ScrubStatus {
 pub struct ScrubReport {
     /// The end time, since the Unix epoch.
     pub ended: Duration,
-    /// How long it took.
+    /// How long the scrub took.
     pub took: Duration,
     /// Pages read.
     pub pages: u64,
@@ -244,7 +248,7 @@ pub struct ScrubReport {
     pub comparison: Comparison,
 }
 
-/// What the scrub thread publishes.
+/// The state that the scrub thread publishes.
 #[derive(Default)]
 pub(super) struct SharedScrub {
     pub(super) status: ScrubStatus,

@@ -1,8 +1,14 @@
-//! Tracks the part of the log that the archive does not have yet.
+//! Tracks the part of the Raft log that has not yet reached the archive (the copy of the log at a
+//! backup target, for point-in-time recovery).
 //!
-//! The writer keeps that part when it compacts the log. A load is the exception: its file becomes
-//! the database, so the log must be cut there. The entries up to the load then wait in a log of
-//! their own, in `raft/unarchived/LOAD`. The leader pins the loaded database for the next backup.
+//! The writer keeps that part when it compacts the log. A load (an uploaded file that replaces the
+//! database) is the exception: the file becomes the database, so the log must be truncated there.
+//! The unarchived entries up to the load are then copied to a separate *saved log* in
+//! `raft/unarchived/INDEX`, named after the load's index, until they are archived. Entries that
+//! cannot be saved become a gap in the archive.
+//!
+//! The archive cannot be replayed across a load, so the leader also pins the loaded database (holds
+//! a snapshot of it) for the next backup.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -30,10 +36,12 @@ const STEP_BYTES: usize = 4 << 20;
 /// Limit on the saved logs. Each takes a file descriptor.
 const SAVED_MAX: usize = 64;
 
-/// A saved log is written once and read once, so it needs no zeros, cache or second segment.
+/// A saved log is written once and read once, so it needs no preallocation, cache or second
+/// segment.
 const OPTIONS: Options = Options { segment_bytes: u64::MAX, ahead_bytes: 0, recent_bytes_max: 0 };
 
-/// Limit on the pinned databases. Each occupies disk space after the next load has replaced it.
+/// Limit on the pinned databases. Each still occupies disk space after the next load has replaced
+/// it.
 const LOADED_MAX: usize = 3;
 
 /// How long a pinned database waits for its backup to begin. The WAL grows meanwhile.
@@ -46,15 +54,16 @@ pub(super) struct Unarchived(Mutex<ArchiveBacklog>);
 struct ArchiveBacklog {
     /// The last entry in the archive; `None` if there is no archive.
     archived: Option<Index>,
-    /// The oldest first.
+    /// The saved logs, oldest first.
     saved: Vec<SavedLog>,
-    /// For each archive.
+    /// The pinned databases that wait for their backup, by the number of the archive.
     loaded: BTreeMap<usize, VecDeque<(Instant, Snapshot)>>,
     /// The number of archives beyond the first.
     more_archives: usize,
 }
 
-/// Entries that a load has cut off the log. Their detached bodies are in the same folder.
+/// Entries that a load has removed from the main log. Their detached bodies (the files that they
+/// refer to by SHA-256) are in the same directory.
 #[derive(Debug)]
 struct SavedLog {
     folder: PathBuf,
@@ -73,7 +82,8 @@ impl Unarchived {
         lock(&self.0).archived
     }
 
-    /// Takes over the logs that an earlier process has saved. Without an archive it removes them.
+    /// Opens the saved logs that an earlier process has left. Removes them instead if there is no
+    /// archive.
     pub(super) fn recover(&self, bodies: &Bodies, archives: usize) {
         lock(&self.0).more_archives = archives.saturating_sub(1);
         let Ok(found) = fs::read_dir(saved_logs_folder(bodies)) else { return };
@@ -90,7 +100,8 @@ impl Unarchived {
         sort::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
-    /// Other archives take over, so the whole log stays until they know which part they need.
+    /// Switches to a new set of archives. The whole log is kept until they have determined which
+    /// part they need.
     pub(super) fn change_archives(&self, archives: usize) {
         let mut state = lock(&self.0);
         state.more_archives = archives.saturating_sub(1);
@@ -116,8 +127,8 @@ impl Unarchived {
         }
     }
 
-    /// Copies the unarchived entries up to the load `last`, as far as they fit into `space` bytes.
-    /// The rest becomes a gap in the archive.
+    /// Saves the unarchived entries up to the load at index `last`, as far as they fit into `space`
+    /// bytes. The rest becomes a gap in the archive.
     pub(super) fn save(&self, log: &Reader, last: Index, bodies: &Bodies, space: u64) {
         let state = lock(&self.0);
         let Some(archived) = state.archived else { return };
@@ -154,7 +165,8 @@ impl Unarchived {
         lock(&self.0).saved.iter().find_map(|saved| File::open(saved.folder.join(sha256)).ok())
     }
 
-    /// Returns the first saved entries from `from` on. Those that cannot be read become a gap.
+    /// Returns the first saved entries at or after `from`. Unreadable entries are skipped, and
+    /// become a gap in the archive.
     pub(super) fn saved_from(&self, from: Index, bytes_max: usize) -> Option<Vec<Entry>> {
         let logs: Vec<Reader> = lock(&self.0).saved.iter().map(|saved| saved.log.clone()).collect();
         let read = |log: &Reader| log.entries(from.max(log.start().index + 1), bytes_max).ok();
@@ -177,7 +189,8 @@ impl Unarchived {
         lock(&self.0).loaded.get_mut(&archive)?.pop_front().map(|(_, snapshot)| snapshot)
     }
 
-    /// Releases the pinned databases that no backup will take.
+    /// Releases the pinned databases that no backup will use, because they are too old or this node
+    /// no longer leads.
     pub(super) fn expire(&self, is_leading: bool) {
         for loaded in lock(&self.0).loaded.values_mut() {
             loaded.retain(|(at, _)| is_leading && os::since(*at) < LOADED_AGE_MAX);
@@ -185,12 +198,13 @@ impl Unarchived {
     }
 }
 
-/// The folder of the saved logs. It is inside the log's, so that it is set aside with the log.
+/// Returns the directory of the saved logs. It is inside the log's directory, so that it is set
+/// aside together with the log.
 fn saved_logs_folder(bodies: &Bodies) -> PathBuf {
     bodies.folder().with_file_name("raft").join("unarchived")
 }
 
-/// Writes the entries behind `start` up to `last` as a new log of about `space` bytes at most.
+/// Writes the entries after `start` and up to `last` as a new log of at most about `space` bytes.
 fn copy(
     log: &Reader,
     (start, last): (EntryId, Index),
@@ -213,7 +227,7 @@ fn copy(
                 && let link = folder.join(sha256)
                 && !fs::is_present(&link)
             {
-                // Not every file system has links.
+                // Not every file system supports hard links.
                 fs::hard_link(&path, &link).or_else(|_| fs::copy(&path, &link).map(drop))?;
                 durable::sync_file(&link)?;
             }
@@ -224,7 +238,8 @@ fn copy(
     durable::sync_folder(folder).map(|()| copied)
 }
 
-/// The name of an entry's detached body. The archive needs none for a load.
+/// Returns the SHA-256 of the detached body that the archive needs for an entry. Returns `None` for
+/// a load, whose body is not archived.
 pub(crate) fn body_of(entry: &Entry) -> Option<String> {
     let body = entry.command()?;
     let name = Command::body_named_by(body).ok()??;

@@ -1,8 +1,12 @@
 //! Pure functions with which the leader decides on membership changes.
 //!
 //! A request yields the next membership to propose, or a refusal. Each step changes at most one
-//! voter (thesis, 4.1). The caller proposes the step, waits for the commit, and repeats the request
-//! until nothing is left to do. Requests are therefore idempotent, even across a crash.
+//! voter (Ongaro's Raft thesis, section 4.1). The caller proposes the step, waits for the commit,
+//! and repeats the request until nothing is left to do. Requests are therefore idempotent, even
+//! across a crash.
+//!
+//! A member is identified by its node id and its incarnation, a random name for its data directory.
+//! A read replica is a learner that is never promoted automatically.
 //!
 //! | request | condition | result |
 //! |---|---|---|
@@ -15,7 +19,7 @@
 //! | join | the same, with discovery, or a replica at a voter's address | both stay |
 //! | remove | unknown id | no change |
 //! | remove | known id | removed, unless it is the last voter |
-//! | any, not forced | the new voters would lack a responsive majority | refused |
+//! | any, not forced | the new voters would have no responsive majority | refused |
 //! | promote | joining learner | becomes a voter |
 //! | assign | known id | becomes a voter if it responds, or a replica unless it is the last voter |
 //!
@@ -27,27 +31,29 @@ use std::time::Duration;
 use super::membership::{Member, Membership, is_address};
 use crate::transport::NAME_BYTES_MAX;
 
-/// What is to change. An `id` is a node id without the incarnation.
+/// A requested membership change. Each `id` is a node id without the incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum ChangeRequest {
     /// Adds a node or updates its addresses.
     Join {
-        /// The joining node; `is_voter` says whether it wants to vote.
+        /// The joining node. Its `is_voter` is true if it wants to vote.
         member: Member,
-        /// The cluster it already belongs to, if any.
+        /// The cluster that the node already belongs to, if any.
         cluster: Option<String>,
-        /// Whether a new node can be meant to replace a silent member that had its Raft address.
+        /// Whether a new node may replace an unresponsive member that has the same Raft address.
         may_replace: bool,
-        /// Whether it understands the cluster state.
+        /// Whether the node's release supports the cluster state (replicated users, settings and
+        /// locks).
         is_upgraded: bool,
     },
-    /// Records whether the member with this Raft id understands the cluster state.
+    /// Records whether the member with the Raft id `node` runs a release that supports the cluster
+    /// state.
     Release { node: String, is_upgraded: bool },
     /// Removes a member. If forced, it does so even if the cluster loses its quorum.
     Remove { id: String, is_forced: bool },
     /// Turns a learner that has caught up into a voter.
     Promote { id: String },
-    /// Makes a member a voter or a read replica, by an operator's order.
+    /// Makes a member a voter or a read replica, at an operator's request.
     Assign { id: String, is_voter: bool },
 }
 
@@ -67,6 +73,7 @@ pub(in crate::node) enum NextChange {
 pub(in crate::node) struct ChangeRefused(pub(in crate::node) String);
 
 impl ChangeRefused {
+    /// The refusal for a node whose release cannot apply entries that hold pages.
     pub(in crate::node) fn older_release(member: &Member) -> Self {
         Self(format!(
             "node {} runs an older release, which cannot read the log of this cluster: upgrade it \
@@ -83,8 +90,8 @@ pub(in crate::node) struct ReapAfter {
     pub(in crate::node) replicas: Option<Duration>,
 }
 
-/// Returns the next step for `request`. `is_heard` says whether that incarnation of a member has
-/// responded within an election timeout. It is true for the leader itself.
+/// Returns the next step for `request`. `is_responsive` reports whether that incarnation of a
+/// member has responded within an election timeout. It must return true for the leader itself.
 pub(in crate::node) fn next(
     membership: &Membership,
     request: &ChangeRequest,
@@ -151,8 +158,9 @@ fn check_majority(
     )))
 }
 
-/// Finds the first member that has been unreachable for too long. `silence` returns that duration,
-/// or `None` for the leader and for members that have not timed out.
+/// Returns a request to remove the first member that has been unreachable for too long. `silence`
+/// returns how long a member has been unreachable, or `None` for the leader and for members that
+/// have not timed out.
 pub(in crate::node) fn reap(
     membership: &Membership,
     after: ReapAfter,
@@ -181,8 +189,8 @@ fn join(
         |other: &&Member| other.id != member.id && other.raft_address == member.raft_address;
     let known = membership.members.get(&member.id);
     if let Some(holder) = membership.members.values().find(same_address) {
-        // The leader already calls a moved member at its new address. If both respond, the holder
-        // has moved too.
+        // The leader already contacts a moved member at its new address. If both the moved member
+        // and the holder of that address respond, the holder must have moved too.
         if let Some(moved) = known.filter(|known| known.incarnation == member.incarnation)
             && (is_heard(moved) || !is_heard(holder))
         {
@@ -210,7 +218,8 @@ fn join(
              own with -node-id",
             known.id, known.raft_address
         ))),
-        // The node lost its votes and log with its disk, so it must start again as a learner.
+        // The node lost its votes and log with its disk, so it must start again as a learner. That
+        // is impossible if it is the only voter.
         Some(known) if known.is_voter && membership.voters() == 1 => Err(needs_voter()),
         Some(_) | None => {
             let learner = Member { is_voter: false, is_joining: member.is_voter, ..member.clone() };
@@ -234,6 +243,7 @@ fn validate(member: &Member) -> Result<(), ChangeRefused> {
     Err(ChangeRefused(format!("node {} has an invalid address: {wrong:?}", member.id)))
 }
 
+/// Updates the addresses and the release of the member `known` from `member`, and keeps its role.
 fn readdress(membership: &Membership, known: &Member, member: &Member) -> NextChange {
     if known.is_set_up_like(member) {
         return NextChange::Nothing;
@@ -249,7 +259,9 @@ fn remove(membership: &Membership, id: &str) -> Result<NextChange, ChangeRefused
     }
     let mut after = membership.clone();
     after.members.remove(id);
-    // Otherwise a node that has rejoined would count as left out again, and be called back.
+    // Also drop the node from the members that the last takeover (manual failover) left out.
+    // Otherwise a node that has rejoined since would count as left out again, and the leader would
+    // ask it to rejoin.
     after.takeover.iter_mut().for_each(|takeover| takeover.former.retain(|one| one.id != id));
     Ok(NextChange::Propose(after))
 }
@@ -325,7 +337,8 @@ mod tests {
         }
     }
 
-    /// Repeats a request until it is done, as a leader does. Returns the steps and the result.
+    /// Repeats a request until it is done, as a leader does. Returns a description of each step or
+    /// refusal, and the final membership. `?` marks a joining learner and `-` a read replica.
     fn run_to_end(
         before: &Membership,
         request: &ChangeRequest,

@@ -1,27 +1,28 @@
-//! Puts a change of membership into words, for the log output of every node.
+//! Describes a membership change in words, for the log output of every node.
 //!
-//! The leader adds its reason to the entry, as `"why"`. Releases that do not know the field ignore
-//! it.
+//! Only the leader knows the reason for a change, so it adds the reason to the membership entry as
+//! the JSON field `"why"`. Releases that do not know the field ignore it.
 
 use serde_json::{Value, json};
 
 use super::changes::ChangeRequest;
 use super::membership::{Member, Membership};
 
-/// The body of a membership entry with its reason.
+/// Encodes the body of a membership entry, including the reason for the change.
 pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {
     let mut value = json!(members);
     value["why"] = json!(why);
     value.to_string().into_bytes()
 }
 
-/// The reason in the body of an entry.
+/// Returns the reason stored in the body of a membership entry, or a placeholder if there is none.
 pub(in crate::node) fn why(members: &[u8]) -> String {
     let value: Value = serde_json::from_slice(members).unwrap_or_default();
     value["why"].as_str().unwrap_or("the entry gives no reason").to_owned()
 }
 
-/// Why `request` leads to the step `after`. `is_asked` is false if the leader itself wants it.
+/// Explains why `request` leads to the membership `after`. `is_external` is false if the leader
+/// itself made the request.
 pub(in crate::node) fn reason(
     request: &ChangeRequest,
     after: &Membership,
@@ -42,7 +43,7 @@ pub(in crate::node) fn reason(
     }
 }
 
-/// One phrase for each member that differs.
+/// Returns one phrase for each member that was added, removed or changed.
 pub(in crate::node) fn differences(before: &Membership, after: &Membership) -> Vec<String> {
     let gone = before.members.values().filter(|old| !after.members.contains_key(&old.id));
     let gone = gone.map(|old| format!("node {} at {} is removed", old.id, old.raft_address));

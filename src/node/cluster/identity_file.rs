@@ -1,4 +1,6 @@
-//! The `identity` file of a data directory: one JSON object and its checksum.
+//! The `identity` file, which ties a data directory to one node id and one cluster.
+//!
+//! The file holds one JSON object and its checksum:
 //!
 //! ```text
 //! {"version":1,"id":"1","incarnation":"9a3e...","cluster":"5f0c...","forced":{...}}
@@ -6,18 +8,21 @@
 //! ```
 //!
 //! * `id` is the node id that users see. It never changes.
-//! * `incarnation` is chosen at random when the directory is created. Votes are tied to it.
-//! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
-//!   clusters. It is cleared only if the cluster was never founded (see `bootstrap`).
-//! * `seen` is the address at which a new node has found a cluster. It then founds no other.
-//! * `recalled` is the address of a cluster that this node is to rejoin (see `identity`).
-//! * `restored` is the entry that has loaded the backup of `-auto-restore`.
+//! * `incarnation` is a random name, chosen when the directory is created. Votes are tied to it.
+//! * `cluster` is set when the node joins a cluster. It never changes, so a node cannot vote in two
+//!   clusters. It is cleared only if the cluster was never founded (see `joining::bootstrap`).
+//! * `seen` is the address at which a new node has found an existing cluster. The node then never
+//!   founds another cluster.
+//! * `recalled` is the address of a cluster that has asked this node to rejoin it (see
+//!   `node::identity`).
+//! * `restored` is the index of the log entry that loaded the backup of `-auto-restore`.
 //! * `settings` is the version that the cluster's settings had when the node joined.
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
-//! `identity.copy` has the same bytes. It is written first, so it is never the older one.
-//! They must not be copied to another directory, because two nodes would then vote as one.
+//! `identity.copy` has the same bytes. The copy is written first, so it is never the older of the
+//! two. Neither file may be copied to another directory, because two nodes would then vote under
+//! one identity.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,7 +39,7 @@ use crate::storage::durable;
 
 const NAME: &str = "identity";
 
-/// The file that stands in if the first is damaged or missing.
+/// The name of the duplicate that is used if `identity` is damaged or missing.
 pub(in crate::node) const COPY: &str = "identity.copy";
 
 /// Version of the file format.
@@ -45,6 +50,7 @@ const OTHER_VERSION: &str = "another version has written it";
 /// File size limit. A membership of a thousand nodes needs a tenth of it.
 const BYTES_MAX: u64 = 4 << 20;
 
+/// The content of the `identity` file. The module comment describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct IdentityFile {
     #[serde(skip)]
@@ -85,7 +91,8 @@ pub(in crate::node) enum IdentityError {
 }
 
 impl IdentityError {
-    /// Whether the disk has lost the file's content.
+    /// Whether the file's content is corrupt or lies in a bad block, as opposed to another I/O
+    /// error or a version mismatch.
     pub(in crate::node) fn is_damage(&self) -> bool {
         match self {
             Self::Files(error) => durable::is_bad_block(error),
@@ -96,8 +103,10 @@ impl IdentityError {
 }
 
 impl IdentityFile {
-    /// Reads the file or else its copy, and renews the one that is bad. A copy without the file and
-    /// without a log is what an older release's `forget` leaves behind.
+    /// Reads the file, or else its copy, and rewrites whichever of the two is damaged or outdated.
+    ///
+    /// Returns `None` if the directory has no identity. A copy is ignored if both the file and the
+    /// Raft log are missing, because `quorlited forget` of an older release leaves the copy behind.
     pub(in crate::node) fn open(
         directory: &Path,
         has_log: bool,
@@ -150,7 +159,7 @@ impl IdentityFile {
         Ok(identity)
     }
 
-    /// Writes the file anew for a member that has lost it.
+    /// Recreates the file for a member that has lost it.
     pub(in crate::node) fn restore(
         directory: &Path,
         own: &Member,
@@ -180,8 +189,8 @@ impl IdentityFile {
         }
     }
 
-    /// Durably clears the cluster. Allowed only if the log is empty and the founder has given
-    /// up.
+    /// Durably clears the cluster. Allowed only if the log is empty and the node that was to found
+    /// the cluster has given up.
     pub(in crate::node) fn unbind(&mut self) -> Result<(), IdentityError> {
         self.store(Self { cluster: None, ..self.clone() })
     }
@@ -191,7 +200,7 @@ impl IdentityFile {
         self.seen.as_deref()
     }
 
-    /// Durably records that a cluster exists.
+    /// Durably records that a cluster exists at `address`. Only the first address is kept.
     pub(in crate::node) fn note_seen(&mut self, address: &str) -> Result<(), IdentityError> {
         if self.seen.is_none() {
             self.store(Self { seen: Some(address.to_owned()), ..self.clone() })?;
@@ -219,6 +228,7 @@ impl IdentityFile {
         self.store(Self { forced: Some(membership), ..self.clone() })
     }
 
+    /// Returns the index of the entry that loaded the backup of `-auto-restore`, if any.
     pub(in crate::node) fn restored(&self) -> Option<Index> {
         self.restored
     }
@@ -227,6 +237,8 @@ impl IdentityFile {
         self.store(Self { restored: Some(index), ..self.clone() })
     }
 
+    /// Returns the version of the cluster's settings when this node joined, or 0 if none was
+    /// recorded.
     pub(in crate::node) fn settings_at_join(&self) -> u64 {
         self.settings.unwrap_or(0)
     }
@@ -235,7 +247,7 @@ impl IdentityFile {
         self.store(Self { settings: Some(version), ..self.clone() })
     }
 
-    /// Takes the `new` state once it is durable.
+    /// Writes `new` to disk, and replaces `self` only if that succeeds.
     fn store(&mut self, new: Self) -> Result<(), IdentityError> {
         new.write()?;
         *self = new;
@@ -258,6 +270,7 @@ impl IdentityFile {
     }
 }
 
+/// Parses the content of an identity file. The error is the reason why it is unusable.
 pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, &'static str> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not text")?;
     let (line, sum) = text.split_once('\n').ok_or("it is cut short")?;
@@ -275,7 +288,6 @@ pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, 
     Ok(IdentityFile { path: path.to_owned(), ..read })
 }
 
-/// Returns the checksum line.
 pub(in crate::node) fn sum_of(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }

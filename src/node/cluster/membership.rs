@@ -1,16 +1,23 @@
-//! The cluster membership, as stored in the log and in the database's mark.
+//! The cluster membership, as stored in the Raft log and in the checkpoint record (`db/mark`).
 //!
-//! Users identify a node by its id. Raft identifies it by id and incarnation, a random name chosen
-//! when its data directory is created. This stops a node that lost its disk from voting as its
-//! former self (thesis, 3.8). The body of a membership entry is readable JSON:
+//! Users identify a node by its id. Raft identifies it by `id/incarnation` (the *Raft id*), where
+//! the incarnation is a random name chosen when its data directory is created. This stops a node
+//! that lost its disk from voting as its former self (Ongaro's Raft thesis, section 3.8). The body
+//! of a membership entry is readable JSON:
 //!
 //! ```json
 //! {"cluster":"5f0c...","members":[{"id":"1","incarnation":"9a3e...","raft":"localhost:4002","http":"localhost:4001","voter":true}]}
 //! ```
 //!
 //! `"joining":true` marks a learner that becomes a voter once it has caught up. `"pages":true`
-//! marks a node that supports page entries. `"since"` appears in a forced membership and in its
-//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `describe`.
+//! marks a node that supports page entries. `"since"` appears in a membership that a manual
+//! recovery has forced, and in its successors; see [`Membership::since`]. `"why"` is the reason for
+//! the change; see `describe`.
+//!
+//! The membership also records the last *takeover*, a manual failover in which one surviving node
+//! continues alone. A takeover begins a new *timeline*, a named series of database states, so that
+//! its writes are never mixed with those of the former members. The JSON calls a timeline
+//! `history`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +31,8 @@ pub(in crate::node) use crate::transport::id_of;
 /// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;
 
-/// Years of replaced boxes. Each takes about 40 bytes in every mark of the database.
+/// How many removed nodes are remembered. This covers years of host replacements, and each node
+/// adds about 40 bytes to every checkpoint record.
 const REMOVED_MAX: usize = 16;
 
 /// The members of a cluster, and the cluster's name.
@@ -42,43 +50,47 @@ pub(in crate::node) struct Membership {
     /// The last takeover, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
-    /// The members that are known to understand the cluster state. An older leader drops the list.
+    /// The members that are known to support the cluster state (replicated users, settings and
+    /// locks). A leader of an older release drops the list.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::node) upgraded: BTreeSet<NodeId>,
-    /// The voters that must send history tags; see `raft::forks`. An older leader drops the list.
+    /// The voters whose Raft messages must carry the history tags that detect forked logs; see
+    /// `raft::forks`. A leader of an older release drops the list.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::node) tagging: BTreeSet<NodeId>,
-    /// The nodes that were removed or replaced, the latest last. Their takeovers are void.
+    /// The nodes that were removed or replaced, oldest first. The members ignore a takeover by any
+    /// of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::node) removed: Vec<NodeId>,
 }
 
-/// A manual recovery that has begun a new timeline; see `identity_file::commands`.
+/// A manual recovery that has begun a new timeline; see `identity::commands`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct Takeover {
-    /// The id of the node that went on alone.
+    /// The id of the node that continued alone.
     pub(in crate::node) node: String,
-    /// The term at which it began.
+    /// The term at which the new timeline began.
     pub(in crate::node) since: Term,
-    /// The random name of its timeline.
+    /// The random name of the new timeline.
     pub(in crate::node) history: String,
-    /// The timelines that it continues, or that it was ordered in place of.
+    /// The timelines that the new timeline continues, or that the operator discarded in its favour.
     pub(in crate::node) replaces: Vec<String>,
-    /// The members that it left out.
+    /// The members that the takeover left out.
     pub(in crate::node) former: Vec<Member>,
     #[serde(default)]
     pub(in crate::node) fork: Box<Fork>,
-    /// The node was on one side of a fork; see `raft::forks`.
+    /// Whether the node was on one side of a fork, in which members have committed different
+    /// entries at the same index; see `raft::forks`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(in crate::node) ends_fork: bool,
 }
 
-/// Where a takeover has branched off the timeline that its node had.
+/// The point at which a takeover branched off its node's previous timeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fork {
-    /// The name of that timeline.
+    /// The name of the previous timeline.
     pub(crate) history: String,
-    /// The term and index of the last entry that the node had of it.
+    /// The term and index of the node's last entry in the previous timeline.
     pub(crate) last: (Term, u64),
     /// The time of the takeover, in milliseconds since 1970.
     pub(crate) unix_ms: i64,
@@ -88,7 +100,7 @@ pub(crate) struct Fork {
 }
 
 impl Membership {
-    /// A cluster of one.
+    /// Creates the membership of a single-node cluster.
     pub(in crate::node) fn alone(cluster: String, member: Member) -> Self {
         Self { cluster, members: BTreeMap::from([(member.id.clone(), member)]), ..Self::default() }
     }
@@ -98,12 +110,12 @@ impl Membership {
         self.takeover.as_ref().map_or(&self.cluster, |takeover| &takeover.history)
     }
 
-    /// The timelines that takeovers have replaced by this one.
+    /// Returns the timelines that the current timeline has replaced through takeovers.
     pub(in crate::node) fn replaced_timelines(&self) -> &[String] {
         self.takeover.as_ref().map_or(&[], |takeover| &takeover.replaces)
     }
 
-    /// Whether the named timeline is neither this one, nor one that it has replaced.
+    /// Whether `history` names neither the current timeline nor a timeline that it has replaced.
     pub(in crate::node) fn is_foreign(&self, history: &str) -> bool {
         history != self.timeline() && !self.replaced_timelines().iter().any(|one| one == history)
     }
@@ -119,7 +131,7 @@ impl Membership {
         serde_json::from_slice(text).ok()
     }
 
-    /// The body of a membership entry.
+    /// Returns the body of a membership entry.
     pub(in crate::node) fn encode(&self) -> String {
         // `json!` sorts the keys, as every release has written them.
         json!(self).to_string()
@@ -137,7 +149,8 @@ impl Membership {
         Self { since: self.since.max(before.since), takeover, ..self }
     }
 
-    /// Records the nodes that were members or left out `before`, and are neither now.
+    /// Adds to `removed` the nodes that were members, or left out by a takeover, in `before`, and
+    /// are neither now.
     pub(in crate::node) fn note_removed(&mut self, before: &Self) {
         let stay: Vec<_> =
             self.members.values().chain(self.left_out()).map(Member::node_id).collect();
@@ -160,13 +173,15 @@ impl Membership {
         self.members.values().any(|member| !member.writes_pages)
     }
 
-    /// The ids of the members that may not understand the cluster state. The node `own` does.
+    /// Returns the ids of the members that are not known to support the cluster state. `own_id` is
+    /// the id of the calling node, which does support it.
     pub(in crate::node) fn not_upgraded(&self, own: &str) -> Vec<String> {
         let is_unknown = |it: &&Member| it.id != own && !self.upgraded.contains(&it.node_id());
         self.members.values().filter(is_unknown).map(|member| member.id.clone()).collect()
     }
 
-    /// Records the release of a member, and forgets those of former members.
+    /// Records whether the member with the Raft id `node` supports the cluster state, and drops
+    /// former members from `upgraded`.
     pub(in crate::node) fn set_upgraded(&mut self, node: &str, is_upgraded: bool) {
         let stays = |id: &NodeId| if id == node { is_upgraded } else { self.upgraded.contains(id) };
         self.upgraded = self.members.values().map(Member::node_id).filter(stays).collect();
@@ -186,6 +201,7 @@ impl Membership {
         self.tagging.len() >= self.voters()
     }
 
+    /// Returns the number of voters.
     pub(in crate::node) fn voters(&self) -> usize {
         self.members.values().filter(|member| member.is_voter).count()
     }
@@ -197,7 +213,7 @@ impl Member {
         format!("{}/{}", self.id, self.incarnation)
     }
 
-    /// Whether both have the same addresses, and run releases that write the same entries.
+    /// Whether both members have the same addresses, and agree in their support for page entries.
     pub(in crate::node) fn is_set_up_like(&self, other: &Self) -> bool {
         self.raft_address == other.raft_address
             && self.http_address == other.http_address
@@ -214,7 +230,7 @@ pub(in crate::node) fn is_address(text: &str) -> bool {
     is_whole && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// Another node or this one, as `/nodes` shows it.
+/// A member of the cluster, as `/nodes` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The node id.
@@ -253,7 +269,8 @@ fn read_list<'de, D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
     if members.len() == count { Ok(members) } else { Err(D::Error::custom("an id comes twice")) }
 }
 
-/// A slash would make [`id_of`] cut a Raft id at the wrong place.
+/// Deserialises an incarnation. Rejects a slash, which would make [`id_of`] split a Raft id at the
+/// wrong position.
 pub(super) fn read_incarnation<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let name = String::deserialize(from)?;
     if name.contains('/') { Err(D::Error::custom("an incarnation has a slash")) } else { Ok(name) }

@@ -1,6 +1,7 @@
 //! Manual recovery with `raft/peers.json`, for a cluster that has permanently lost its majority.
 //!
-//! The operator stops all nodes, puts the same file in each survivor's directory, and starts them:
+//! The operator stops all nodes, puts the same file in each survivor's directory, and starts them.
+//! `directory::plan` applies the file at startup.
 //!
 //! ```json
 //! [{"id":"1","address":"10.0.0.1:4002","non_voter":false}]
@@ -9,21 +10,22 @@
 //! # Why recovery appends no entry
 //!
 //! The survivors' logs differ. If each appended an entry, a short log could look as recent as a
-//! long one, win the election and truncate committed entries. So the forced membership is stored in
-//! the identity file and overrides the log. A normal election then picks the best log, and the new
-//! leader appends the membership.
+//! long one, win the election and truncate committed entries. The forced membership is therefore
+//! stored in the identity file, and overrides the log. A normal election then picks the best log,
+//! and the new leader appends the membership.
 //!
 //! Two rules keep the old state from returning:
 //!
 //! * **The term jumps.** The lost nodes may have voted or led in terms that no survivor has seen.
 //!   Each survivor continues from the next multiple of 2^20, which no election has reached.
-//! * **Memberships record that term.** The forced membership and its successors carry it.
-//!   Membership entries from older terms are ignored, both in the local log and from other
+//! * **Memberships record that term.** The forced membership and its successors carry it as
+//!   `since`. Membership entries from older terms are ignored, both in the local log and from other
 //!   survivors.
 //!
 //! Two more prevent a split brain if the majority was not lost after all:
 //!
-//! * **A live cluster is not recovered.** Each survivor asks the others first; see [`find_live_leader`].
+//! * **A live cluster is not recovered.** Each survivor first asks the others whether they have a
+//!   leader; see [`find_live_leader`].
 //! * **A node that missed the recovery cannot lead.** Survivors reject its messages. Members left
 //!   out of the file learn that they were removed, and stop voting. If the voters are unchanged and
 //!   only addresses differ, no second majority can exist, so nothing is rejected.
@@ -51,7 +53,7 @@ const NAME: &str = "peers.json";
 /// The file's name after the recovery.
 const DONE: &str = "peers.info";
 
-/// Recoveries begin at multiples of this term. A cluster gets that far in a million elections.
+/// Recoveries begin at multiples of this term. A cluster needs a million elections to get that far.
 /// Release 0.6.0 skipped terms at random, and needed about 2,000 starts without a leader.
 const TERMS_PER_RECOVERY: Term = 1 << 20;
 
@@ -128,8 +130,8 @@ pub(in crate::node) const fn next_since(term: Term) -> Term {
     (term / TERMS_PER_RECOVERY + 1) * TERMS_PER_RECOVERY
 }
 
-/// Builds the forced membership from the file's text and the current membership `known`. It takes
-/// effect from the next multiple of 2^20 above `term`.
+/// Builds the forced membership from the file's `text` and the current membership `known`. `own` is
+/// this node. The result takes effect from the next multiple of 2^20 above `term`.
 pub(in crate::node) fn membership(
     text: &[u8],
     known: &Membership,
@@ -224,8 +226,9 @@ pub(in crate::node) fn refusal(why: &dyn std::fmt::Display) -> String {
     format!("{NAME} cannot be used to recover, and nothing was changed: {why}")
 }
 
-/// Describes a responding node whose leader is unaware of the recovery `forced`, if there is one.
-/// `known` is the membership before the recovery.
+/// Asks the other members whether they follow a leader that is unaware of the recovery `forced`,
+/// and returns a message about the first member that does. `known` is the membership before the
+/// recovery.
 pub(in crate::node) fn find_live_leader(
     known: &Membership,
     forced: &Membership,
@@ -241,7 +244,8 @@ pub(in crate::node) fn find_live_leader(
     })
 }
 
-/// Returns the leader from an `info` response of the same cluster that predates the recovery.
+/// Returns the leader that a peer reports in `info`, if the peer is in the same cluster and its
+/// membership predates the recovery.
 fn unrecovered_leader(info: NodeInfo, forced: &Membership) -> Option<String> {
     let is_unrecovered = info.cluster.as_ref() == Some(&forced.cluster)
         && info.since.is_some_and(|since| since < forced.since);

@@ -1,10 +1,14 @@
-//! Decides when a leader hands over to a voter with a higher `-raft-priority`. Pure.
+//! Decides when a leader transfers leadership to a voter with a higher `-raft-priority`.
 //!
-//! The priority is not in the log. The leader asks each voter for a [`RankReport`] once a term, and
-//! again after a restart. It keeps asking only those that outrank it or cannot lead yet.
+//! This is a pure state machine, which `consensus::handover` drives with ticks and reports.
 //!
-//! A voter must be able to lead for a while without a break. That time doubles whenever the voter
-//! loses or misses the leadership again, so one that crashes in a loop does little harm.
+//! Priorities are not stored in the log. The leader asks each voter for a [`RankReport`] once per
+//! term, and again after that voter restarts. It keeps polling only the voters that outrank it,
+//! cannot lead yet, or have recently stepped down.
+//!
+//! A voter becomes the successor only after it has been eligible without interruption for a waiting
+//! period. The period doubles whenever the voter again loses the leadership or fails to take it
+//! over, so that a voter in a crash loop does little harm.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,48 +18,55 @@ use serde::{Deserialize, Serialize};
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::raft::{Index, NodeId};
 
-/// The priority of a node without the flag, and of a release that lacks it.
+/// The priority of a node without `-raft-priority`, and of a release that does not have the flag.
 pub(crate) const PRIORITY_DEFAULT: u32 = 1;
 
-/// The unit of all times here: an election timeout, which is a second by default.
+/// An election timeout in ticks, which is one second by default. All durations here are multiples
+/// of it.
 const TIMEOUT: u64 = TICKS_PER_ELECTION as u64;
 
-/// How long a voter must be able to lead first. Most crashes at a start come sooner.
+/// How long a voter must be eligible before it gets the leadership. Most crashes after a start
+/// happen sooner.
 const STEADY: u64 = 10 * TIMEOUT;
 
-/// The same if the leader has priority 0. It leaves time for the reports of all voters.
+/// The shorter wait that applies if the leader has priority 0. It leaves time for the reports of
+/// all voters to arrive.
 const STEADY_FOR_LAST_RESORT: u64 = 2 * TIMEOUT;
 
-/// How often repeated failures double the wait. By default the longest is about ten minutes.
+/// How many times repeated failures can double the wait. By default the longest wait is about ten
+/// minutes.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// Failures are forgotten after this time without another. It is well above the longest wait.
 const FAILURES_KEPT: u64 = 1800 * TIMEOUT;
 
-/// How long the result of a `stepdown` holds. It leaves time to stop the node for maintenance.
+/// How long an operator's `stepdown` suspends transfers by priority. It leaves time to stop the
+/// node for maintenance.
 const STEPDOWN_LIFETIME: u64 = 600 * TIMEOUT;
 
-/// An older report does not justify a hand-over. Two questions fit into this time.
+/// The age beyond which a report cannot justify a leadership transfer. Two polls fit into this
+/// time.
 const REPORT_AGE_MAX: u64 = 3 * TIMEOUT;
 
-/// What a voter says of itself, in response to the call `rank`.
+/// A voter's response to the `rank` call: its priority, and whether it could lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct RankReport {
     pub(in crate::node) priority: u32,
-    /// Whether it could take writes as the leader.
+    /// Whether the voter could accept writes as the leader.
     pub(in crate::node) is_fit: bool,
-    /// Whether it may have lost entries or a vote. It is then unfit too. Release 0.4.0 omits it.
+    /// Whether the voter may have lost log entries or its vote. `is_fit` is then false. Release
+    /// 0.4.0 omits the field.
     #[serde(default)]
     pub(in crate::node) is_in_doubt: bool,
     pub(in crate::node) applied: Index,
-    /// Whether the present leader follows from its recent `stepdown`.
+    /// Whether the current leader was elected as a result of this voter's recent `stepdown`.
     pub(in crate::node) has_stepped_down: bool,
-    /// Whether it reaches all members that the question names.
+    /// Whether the voter can reach all members that the leader listed in its request.
     pub(in crate::node) reaches_all: bool,
 }
 
 impl RankReport {
-    /// Stands for the report of a release that does not know the call.
+    /// The report that is assumed for a release that does not support the `rank` call.
     pub(in crate::node) const OF_OLDER_RELEASE: Self = Self {
         priority: PRIORITY_DEFAULT,
         is_fit: true,
@@ -82,12 +93,13 @@ pub(in crate::node) enum Ineligible {
 struct VoterState {
     /// The last report, and the tick of its arrival.
     report: Option<(RankReport, u64)>,
+    /// Whether a request for a report is in flight.
     is_asked: bool,
-    /// The tick from which it may be asked again.
+    /// The earliest tick at which the voter may be polled again.
     ask_at: u64,
-    /// The tick since which it has been eligible.
+    /// The tick since which the voter has been eligible without interruption.
     eligible_since: Option<u64>,
-    /// Why it is ineligible has been logged.
+    /// Whether the reason for the voter's ineligibility has been logged.
     is_logged: bool,
 }
 
@@ -95,15 +107,18 @@ struct VoterState {
 #[derive(Clone, Copy, Debug)]
 struct Stepdown {
     at: u64,
+    /// Whether a new leader has been seen since the stepdown.
     has_successor: bool,
 }
 
-/// The knowledge from which a node chooses its successor.
+/// The reports and failure counts from which a leader chooses its successor.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Ranking {
+    /// The number of ticks so far.
     now: u64,
     others: BTreeMap<NodeId, VoterState>,
-    /// How often each node has lost or missed the leadership, and the tick of the last time.
+    /// How often each node has lost the leadership or failed to take it over, and the tick of the
+    /// last such failure.
     failures: BTreeMap<NodeId, (u32, u64)>,
     leader: Option<NodeId>,
     stepdown: Option<Stepdown>,
@@ -116,7 +131,8 @@ impl Ranking {
         self.stepdown.take_if(|stepdown| self.now - stepdown.at >= STEPDOWN_LIFETIME);
     }
 
-    /// Must see each leader, on every node, because any voter may have to judge its predecessor.
+    /// Records the current leader. Every node must call this for each leader, because any voter may
+    /// become the leader and then needs its predecessor's failure count.
     pub(in crate::node) fn note_leader(&mut self, id: &NodeId) {
         if self.leader.as_ref() == Some(id) {
             return;
@@ -131,14 +147,15 @@ impl Ranking {
         }
     }
 
-    /// Notes that a node has lost the leadership, or has not taken it. Its wait begins anew.
+    /// Records that a node has lost the leadership or failed to take it over. Its waiting period
+    /// starts again.
     pub(in crate::node) fn note_failure(&mut self, id: &NodeId) {
         let count = self.failures.get(id).map_or(0, |(count, _)| *count);
         self.failures.insert(id.clone(), (count.saturating_add(1), self.now));
         self.forget(id);
     }
 
-    /// Sets whether this node gives up the leadership by an operator's order.
+    /// Sets whether this node is giving up the leadership at an operator's request.
     pub(in crate::node) fn set_stepping_down(&mut self, is_ordered: bool) {
         self.stepdown = is_ordered.then_some(Stepdown { at: self.now, has_successor: false });
     }
@@ -152,8 +169,9 @@ impl Ranking {
         self.others.remove(id);
     }
 
-    /// Takes the other voters that respond, or none unless this node leads. Returns those to ask,
-    /// each with whether it outranks this node.
+    /// Returns the voters that are due to be asked for a report, each with whether it outranks this
+    /// node. `voters` are the other voters that respond, and must be empty unless this node leads.
+    /// All others are forgotten.
     pub(in crate::node) fn review(&mut self, own: u32, voters: &[&NodeId]) -> Vec<(NodeId, bool)> {
         self.others.retain(|id, _| voters.contains(&id));
         for id in voters {
@@ -176,8 +194,9 @@ impl Ranking {
         due
     }
 
-    /// Takes a voter's report, or `None` if the call failed. The voter is behind unless it has
-    /// applied the entry `level`. If a preferred voter stays ineligible, returns the reason once.
+    /// Records a voter's report, which is `None` if the call failed. The voter counts as behind
+    /// unless it has applied the entry `min_applied`. If a voter with a higher priority stays
+    /// ineligible, returns the reason once, for logging.
     pub(in crate::node) fn note_report(
         &mut self,
         own: u32,
@@ -196,7 +215,7 @@ impl Ranking {
             RankReport { .. } => None,
         };
         voter.eligible_since = ineligible.is_none().then(|| eligible_since.unwrap_or(self.now));
-        // Most voters are behind for a moment after an election.
+        // Most voters are briefly behind after an election, so one bad report is not worth logging.
         let is_lasting = voter.report.is_some() && eligible_since.is_none();
         let is_news = is_lasting && report.priority > own;
         voter.report = Some((report, self.now));
@@ -207,7 +226,7 @@ impl Ranking {
         ineligible
     }
 
-    /// The voter that should lead instead of this node now.
+    /// Returns the voter to which this node should transfer the leadership now, if any.
     pub(in crate::node) fn successor(&self, own: u32) -> Option<&NodeId> {
         let mut reports = self.others.values().filter_map(|voter| voter.report.as_ref());
         if reports.any(|(report, _)| report.has_stepped_down) {
@@ -216,24 +235,26 @@ impl Ranking {
         let steady = if own == 0 { STEADY_FOR_LAST_RESORT } else { STEADY };
         let able = self.others.iter().filter_map(|(id, voter)| {
             let (report, at) = voter.report.as_ref()?;
-            // One failure is usual: a restart.
+            // A single failure is usually a restart, and does not lengthen the wait.
             let doublings =
                 self.failures.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
             let due = voter.eligible_since? + (steady << doublings);
             let is_fresh = self.now - at <= REPORT_AGE_MAX;
             (is_fresh && report.priority > own).then_some((report.priority, Reverse(due), id))
         });
-        // The best is awaited, which saves a second hand-over.
+        // Wait for the best candidate even if another is ready sooner, to avoid a second transfer.
         let (_, Reverse(due), id) = able.max()?;
         (self.now >= due).then_some(id)
     }
 
+    /// Whether the voter has reported that it may have lost log entries or its vote.
     pub(in crate::node) fn is_in_doubt(&self, id: &NodeId) -> bool {
         let report = self.others.get(id).and_then(|voter| voter.report.as_ref());
         report.is_some_and(|(it, _)| it.is_in_doubt)
     }
 
-    /// The priority of a voter as far as it is known, or 0 if it could take no writes.
+    /// Returns the priority of a voter, the default if it has not reported, or 0 if it could not
+    /// accept writes.
     pub(in crate::node) fn rank(&self, id: &NodeId) -> u32 {
         let report = self.others.get(id).and_then(|voter| voter.report.as_ref());
         report.map_or(PRIORITY_DEFAULT, |(it, _)| if it.is_fit { it.priority } else { 0 })
@@ -248,7 +269,8 @@ mod tests {
         RankReport { priority, applied: 5, ..RankReport::OF_OLDER_RELEASE }
     }
 
-    /// Leads for up to `timeouts`. Returns the successor and its time, and the number of questions.
+    /// Simulates a leader for up to `timeouts` election timeouts. Returns the chosen successor with
+    /// the number of timeouts that had passed, and the number of polls.
     fn lead(
         ranking: &mut Ranking,
         own: u32,

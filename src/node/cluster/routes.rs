@@ -1,7 +1,10 @@
-//! Where this node reaches the others, which need not be where they advertise.
+//! The addresses at which this node actually reaches its peers, which may differ from the addresses
+//! that they advertise in the membership.
 //!
-//! A route only replaces the address that the node has advertised. So a node that moves must still
-//! announce that, and meets the check for clones.
+//! `server::setup::locator` finds these routes. A route applies only while the peer still
+//! advertises the address for which the route was found. A node that moves must therefore still
+//! announce its new address, and pass the check against cloned data directories (see
+//! `joining::clones`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,29 +14,31 @@ use serde::{Deserialize, Serialize};
 use super::membership::Member;
 use crate::raft::NodeId;
 
+/// The known routes to peers, keyed by Raft id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerRoutes {
     pub(crate) by_node: BTreeMap<NodeId, PeerRoute>,
-    /// This machine lacks the address that this node advertises.
+    /// Whether this host no longer has the address that this node advertises.
     pub(crate) lacks_own_address: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerRoute {
-    /// The Raft address that the node advertises. `None` if its machine has lost that address.
+    /// The Raft address that the peer advertises. `None` if its host has lost that address.
     pub(crate) advertised: Option<String>,
-    /// The Raft address that has last answered with the node's identity.
+    /// The Raft address that last responded with the peer's identity.
     pub(crate) working: String,
 }
 
 impl PeerRoutes {
-    /// The address to call for a node that advertises `address`.
+    /// Returns the address to call for a `node` that advertises `address`.
     pub(in crate::node) fn resolve<'a>(&'a self, node: &str, address: &'a str) -> &'a str {
         let route = self.by_node.get(node).filter(|it| it.advertised.as_deref() == Some(address));
         route.map_or(address, |route| &route.working)
     }
 
-    /// Gives a member its working addresses. An HTTP address on another host stays.
+    /// Replaces a member's advertised addresses with its working ones. The HTTP address changes
+    /// only if it has the same IP address as the advertised Raft address.
     pub(in crate::node) fn apply(&self, member: &mut Member) {
         if self.by_node.is_empty() {
             return;

@@ -1,8 +1,9 @@
-//! Remembers addresses that members have announced and that are not in the log yet.
+//! Remembers Raft addresses that members have announced but that are not in the log yet.
 //!
-//! A node uses an announced address at once. Otherwise a majority that moved together could never
-//! elect a leader to record the new addresses. Nothing is persisted, because members keep
-//! announcing.
+//! A member's address is part of the membership, so changing it requires a leader. If a majority of
+//! the nodes moved at the same time, they could never elect a leader to record their new addresses.
+//! A node therefore uses an announced address immediately. Nothing is persisted, because members
+//! repeat their announcements.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +11,15 @@ use crate::node::cluster::membership::{Member, Membership};
 use crate::node::cluster::routes::PeerRoutes;
 use crate::raft::NodeId;
 
+/// The addresses to use in place of those in the membership.
 #[derive(Debug, Default)]
 pub(super) struct AddressOverrides {
     announced: BTreeMap<NodeId, AddressOverride>,
+    /// Other addresses at which the peers were found to respond.
     pub(super) routes: PeerRoutes,
 }
 
-/// An address override. It is valid only while the membership still lists `from`.
+/// An announced address, `to`. It is valid only while the membership still lists `from`.
 #[derive(Debug, PartialEq, Eq)]
 struct AddressOverride {
     from: String,
@@ -24,7 +27,7 @@ struct AddressOverride {
 }
 
 impl AddressOverrides {
-    /// Records a member's address, and returns whether it changed.
+    /// Records the address that a member has announced. Returns whether this changes its address.
     pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
         self.announced
             .retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));

@@ -1,7 +1,12 @@
-//! Tracks which members hold a detached body: the file of a restore, or the pages of a large write.
+//! Replicates detached bodies from the leader, and tracks which members have stored them.
 //!
-//! The body goes to the other members before its entry is proposed. The log is unchanged until a
-//! majority holds it, so a failed transfer is a definite failure and never an unknown outcome.
+//! A detached body is a payload that is too large for the log, such as the file of a restore or the
+//! pages of a large write. It is stored as a separate file, and its log entry refers to it by
+//! SHA-256.
+//!
+//! The body is sent to the other members before its entry is proposed. The log is unchanged until a
+//! majority has stored the body, so a failed transfer is a definite failure and never an unknown
+//! outcome.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,11 +24,13 @@ use crate::raft::NodeId;
 /// Minimum wait for the remaining responsive members once a majority holds a body.
 const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// Interval for asking holders about a body again. They delete it after ten idle minutes.
+/// Interval at which a body is offered again to the members that have it, because they delete a
+/// body that has been unused for ten minutes.
 const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
 
 impl Consensus {
-    /// Starts sending a body to all peers.
+    /// Starts sending a body to all peers. `reply` receives the result, or is dropped if this node
+    /// is not the leader.
     pub(super) fn replicate_body(
         &mut self,
         sha256: String,
@@ -50,6 +57,7 @@ impl Consensus {
         self.answer_if_held();
     }
 
+    /// Periodically offers each body again to its holders, so that they keep it.
     pub(super) fn ask_holders_again(&mut self) {
         for (sha256, transfer) in &mut self.peers.body_transfers {
             if os::since(transfer.asked_at) >= ASK_AGAIN_AFTER {
@@ -75,7 +83,8 @@ impl Consensus {
         }
     }
 
-    /// Fails the transfer if the voters that respond and have space are no majority.
+    /// Handles a member that has no disk space for a body. Fails the transfer if the voters that
+    /// respond and have space no longer form a majority.
     pub(super) fn body_refused(&mut self, by: NodeId, sha256: &str) {
         let configuration = self.core.configuration();
         let Some(transfer) = self.peers.body_transfers.get_mut(sha256) else { return };
@@ -107,8 +116,8 @@ impl Consensus {
         self.withdraw_body(sha256);
     }
 
-    /// Replies for each body that a majority holds, after a short wait for other responsive
-    /// members.
+    /// Completes each transfer whose body a majority has stored, after a short wait for the other
+    /// responsive members.
     pub(super) fn answer_if_held(&mut self) {
         let configuration = self.core.configuration();
         let core = &self.core;
@@ -128,8 +137,9 @@ impl Consensus {
             let mut live = configuration.members().filter(|id| is_there(id));
             let is_over = live.all(|id| transfer.holders.contains(id)) || is_overdue;
             if is_over {
-                // A member that refuses the body would get nothing that is queued behind it. One
-                // that still needs the body asks for it when the entry arrives.
+                // Stop sending, because a member that refuses the body would otherwise receive
+                // nothing that is queued behind it. A member that still needs the body requests it
+                // when the entry arrives.
                 self.links.withdraw_body(sha256);
                 // The caller may have stopped waiting.
                 transfer.reply.try_send(Ok(())).ok();

@@ -1,7 +1,11 @@
-//! Notices each step of the leader's clock, which then goes into the log.
+//! Detects steps (sudden jumps) of the leader's wall clock, so that they can be recorded in the
+//! log.
 //!
-//! The dates of entries do not tell a step forward from an idle time. In the log, the fact reaches
-//! every member's local past and every archive.
+//! Time travel and point-in-time recovery find entries by their timestamps. From the timestamps
+//! alone, a step forward cannot be distinguished from a period without writes. The leader therefore
+//! compares its wall clock with the elapsed time on every tick and before each proposal, and
+//! proposes an entry that describes any step. Through the log, that record reaches every member's
+//! undo log and every archive (the copy of the log that is stored with the backups).
 
 use std::time::{Duration, Instant};
 
@@ -11,36 +15,41 @@ use crate::raft::{EntryId, Term};
 use crate::util::clock_record::ClockStep;
 use crate::util::clock_steps::STEP_MIN_MS;
 
-/// A reading that took longer was interrupted, and would look like a step.
+/// A clock reading that takes longer than this was interrupted. It is discarded because it would
+/// look like a step.
 const READING_MAX: Duration = Duration::from_millis(100);
 
-/// A clock may lose one part in this many. A step that makes up for that puts no date in doubt.
+/// A clock may run slow by one part in this many. A step that only corrects such drift does not
+/// make any timestamp unreliable, and is not recorded.
 const DRIFT_PARTS: i64 = 1000;
 
 #[derive(Default)]
 pub(super) struct ClockWatch {
     last: Option<ClockReading>,
-    /// The time at which the term began, or else that after its last step.
+    /// The time of the first reading in this term, or the time just after the term's last step.
     since: i64,
-    /// The first entry that this node has dated in its last term as leader.
+    /// The first entry that this node has timestamped in its latest term as leader.
     first: Option<EntryId>,
 }
 
 #[derive(Clone, Copy)]
 struct ClockReading {
     term: Term,
+    /// The wall clock, in Unix milliseconds.
     time: i64,
     at: Instant,
-    /// It goes on while the machine is suspended.
+    /// The system's uptime, which unlike `at` keeps advancing while the machine is suspended.
     uptime: Duration,
 }
 
 impl ClockWatch {
+    /// Records that this node has given the entry `id` a timestamp.
     pub(super) fn note_dated(&mut self, id: EntryId) {
         self.first = self.first.filter(|first| first.term == id.term).or(Some(id));
     }
 
-    /// Reads the leader's `clock`, and returns the step that the next `entry` must record.
+    /// Reads the leader's `clock`. If it has stepped, returns the step, which must be recorded in
+    /// the next entry, whose index is `entry`.
     pub(super) fn read(
         &mut self,
         term: Term,
@@ -62,13 +71,14 @@ impl ClockWatch {
         let passed = now.at.duration_since(last.at).max(now.uptime.saturating_sub(last.uptime));
         let (from, to) = (last.time.saturating_add(os::milliseconds(passed)), now.time);
         let drift = (from.saturating_sub(self.since) / DRIFT_PARTS).clamp(STEP_MIN_MS, SKEW_MAX);
-        // Dates stand still during a small step back.
+        // A small step back is ignored, because timestamps stay constant until the clock has caught
+        // up.
         if (-SKEW_MAX..=drift).contains(&to.saturating_sub(from)) {
             return None;
         }
         let since = std::mem::replace(&mut self.since, to);
         let first = self.first.filter(|first| first.term == now.term).map(|first| first.index);
-        // A slow clock that has dated nothing has done no harm.
+        // A step forward does not matter if the slow clock has not timestamped any entry.
         let first = first.or((to < from).then_some(entry))?;
         Some(ClockStep { entry, first, since, from, to })
     }

@@ -1,8 +1,12 @@
 //! Connects the core's fork detection (`raft::forks`) to the membership and to the operator.
 //!
-//! The core decides that a leader lacks committed entries of this node. This module publishes that,
-//! so that `/readyz` fails and `identity` saves the node's data and rejoins. It also records in the
-//! membership which voters send history tags.
+//! A fork means that members have committed different entries at the same index, usually because
+//! one was restored from a disk image. To detect forks, each leader has a random leadership id, and
+//! each message carries a history tag that identifies its sender's last committed entry.
+//!
+//! When the core finds that a leader does not have this node's committed entries, this module
+//! publishes that fact, so that `/readyz` fails and `node::identity` saves the node's data and
+//! rejoins the cluster. The module also records in the membership which voters send history tags.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,8 +33,8 @@ impl Consensus {
         provenance: &Provenance,
     ) -> bool {
         if message.term > self.core.term() {
-            // The bodies that wait for a `Ready` are found by term and index, and the entries of
-            // a new leader may have the same ones.
+            // Finish the pending work first. Bodies that wait for a `Ready` are looked up by term
+            // and index, and a new leader's entries may have the same term and index.
             self.carry_out_all();
         }
         if !self.core.admit(from, message, provenance) {
@@ -61,9 +65,12 @@ impl Consensus {
         is_due(&mut self.peers.dropped_logged_at, LOG_DROPPED_EVERY)
     }
 
-    /// Whether a snapshot lacks this node's last change of data, although the leaderships cannot
-    /// tell. They may be too old for the snapshot's history, or from an older release. The lineage
-    /// of the data reaches further back.
+    /// Whether a snapshot is missing this node's last change of data, in the cases that leadership
+    /// ids cannot decide.
+    ///
+    /// The ids may be too old to be in the snapshot's history, or missing because an older release
+    /// wrote the entries. This check uses the lineage (the database's own record of the terms that
+    /// wrote to it), which reaches further back.
     pub(super) fn lacks_unrecorded_change(&self, snapshot: &Standing) -> bool {
         let (history, committed) = (snapshot.history(), self.core.committed_point());
         let theirs = history.point_at(committed.entry.index).and_then(|point| point.leadership);
@@ -94,8 +101,8 @@ impl Consensus {
         self.state.ignored_leader = leader.cloned();
     }
 
-    /// The value of [`Membership::tagging`] for a new membership. Voters are added only once all of
-    /// them send tags, so that an incomplete upgrade can be rolled back.
+    /// Returns the value of [`Membership::tagging`] for a new membership. Voters are added to that
+    /// set only once all of them send tags, so that an incomplete upgrade can be rolled back.
     pub(super) fn tagging_voters(&self, members: &Membership) -> BTreeSet<NodeId> {
         let voters = members.configuration().voters().clone();
         let (own, known) = (self.own.node_id(), &self.memberships.latest().tagging);
@@ -105,7 +112,8 @@ impl Consensus {
         if voters.len() > 1 && voters.iter().all(sends_tags) { voters } else { known & &voters }
     }
 
-    /// On a leader: records that the last voter has been upgraded.
+    /// On a leader, proposes a new membership once all voters have been upgraded to send history
+    /// tags.
     pub(super) fn record_tagging_voters(&mut self) {
         let members = self.memberships.latest();
         if self.core.is_established()

@@ -1,60 +1,71 @@
-//! Decides when a leader that has to go holds new requests back, and when it goes.
+//! Decides when a leader that is about to step down holds back new requests, and when it stops
+//! waiting for the running ones.
 //!
-//! A hand-over waits for the work that would fail without the leadership. New writes go on
-//! meanwhile. They are held back only for a moment, or behind a write, for which they would wait
-//! anyway. If other work outlasts that moment, they go on again, and the leader tries later.
+//! A leadership transfer waits for the work that would fail without the leadership, and new writes
+//! should continue during that wait. The leader therefore first lets the older requests finish. It
+//! then holds back new requests, but only for `HOLD_MAX`, or behind a running write, for which they
+//! would have to wait anyway. If other work is still running after that, the leader releases the
+//! requests and tries again later, until an overall timeout expires.
+//!
+//! This module is only the policy. `leadership_transfer` opens and closes the request gate.
 
 use std::time::Duration;
 
-/// How long new requests wait for work that is no write. With the election, a write then waits for
-/// less than half a second. Between two attempts, requests pass for at least as long.
+/// How long new requests are held back for work other than a write. Including the election, a write
+/// then waits for less than half a second. Between two attempts, requests are admitted for at least
+/// this long.
 pub(super) const HOLD_MAX: Duration = Duration::from_millis(150);
 
-/// How long a leader waits for its open transactions. A client may have forgotten one. Docker kills
-/// a process that takes 10 seconds to stop.
+/// How long a leader waits for its open transactions. The wait is limited because a client may have
+/// abandoned a transaction, and because Docker kills a process that takes 10 seconds to stop.
 const REQUESTS_WAIT: Duration = Duration::from_secs(5);
 
-/// How long new requests wait for a write or a transaction that has written.
+/// How long new requests are held back for a write, or for a transaction that has written.
 const WRITES_WAIT: Duration = Duration::from_secs(2);
 
-/// The longest wait for an upload or an uncommitted entry, which a slow link may delay. A follower
-/// waits 30 seconds for a request that is held back.
+/// The longest wait for an upload or an uncommitted entry, which a slow link may delay. For
+/// comparison, a follower waits 30 seconds for a forwarded request that is held back.
 const TRANSFERS_WAIT: Duration = Duration::from_secs(20);
 
-/// What runs on the leader. Of several kinds, the last one here counts.
+/// The work that is running on the leader. If several kinds are running, the last variant that
+/// applies is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaderWork {
     Nothing,
-    /// It is in no write's way: an upload, a backup, or a transaction that has only read.
+    /// Work that blocks no write: an upload, a backup, or a transaction that has only read.
     Background,
     Write,
     UncommittedEntry,
 }
 
+/// What the leader should do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DrainStep {
-    /// New requests go on.
+    /// Admit new requests.
     Pass,
+    /// Hold back new requests, and keep waiting.
     Hold,
-    /// New requests are held back, and the running ones have ended or had their time.
+    /// Hold back new requests and step down, because the running requests have ended or timed out.
     Go,
 }
 
-/// The wait of a leader that has to go for its requests.
+/// The progress of a leader that waits for its requests before it steps down.
 #[derive(Default)]
 pub(super) struct RequestDrain {
     pub(super) waited: Duration,
-    /// Generations of permits in this attempt. After two, the requests from before it have ended.
+    /// How many generations of request permits the gate has begun during this attempt. After two,
+    /// all requests from before the attempt have ended.
     pub(super) generations: u8,
     /// Whether a request with several steps is running, such as an upload.
     pub(super) has_transfer: bool,
-    /// The value of `waited` since which requests are held back.
+    /// The value of `waited` when the leader began to hold back requests.
     held_since: Option<Duration>,
-    /// The value of `waited` before which no attempt begins.
+    /// The next attempt does not begin until `waited` reaches this value.
     paused_until: Duration,
 }
 
 impl RequestDrain {
+    /// Decides the next step, given the work that is running now.
     pub(super) fn next(&mut self, work: LeaderWork) -> DrainStep {
         let waited = self.waited;
         let is_overdue = waited >= if self.has_transfer { TRANSFERS_WAIT } else { REQUESTS_WAIT };
@@ -86,7 +97,8 @@ mod tests {
 
     const TICK: Duration = Duration::from_millis(50);
 
-    /// Returns the longest hold and the whole wait, if such work begins anew before each attempt.
+    /// Simulates a drain in which new `work` starts before each attempt. Returns the longest time
+    /// for which requests were held back, and the total wait.
     fn times(work: LeaderWork, has_transfer: bool) -> (Duration, Duration) {
         let (mut drain, mut ticks, mut longest) = (RequestDrain::default(), 0, 0);
         loop {

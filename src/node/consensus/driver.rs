@@ -1,14 +1,14 @@
-//! Runs the consensus state: its thread, its ticks and its lock. A turn is one hold of that lock.
+//! Runs the consensus state (`Consensus`): its thread, its ticks and its lock.
 //!
-//! The writer proposes its entries directly. The writer and the network threads also handle their
-//! own events if the lock is free. Otherwise each small write would wake the consensus thread
-//! several times on every node.
+//! A *turn* is one acquisition of that lock. Most of the time, the consensus thread takes the
+//! turns. However, the writer thread proposes its entries directly, and the writer and the network
+//! threads handle their own events if the lock is free. Otherwise each small write would wake the
+//! consensus thread several times on every node. Events are dequeued only under the lock, so they
+//! are handled in the order in which they were sent.
 //!
-//! Events are dequeued only under the lock, so they are handled in the order they were sent.
-//!
-//! An idle node rests: a leader sends fewer heartbeats, and the thread sleeps through ticks. No
-//! tick is lost. Those that were slept through run before the next event or tick, so every timeout
-//! keeps its length. The thread wakes for each tick at which a timeout can end.
+//! An idle node *rests*: a leader sends fewer heartbeats, and the thread sleeps through several
+//! ticks at a time. The skipped ticks run before the next event or tick, so every timeout keeps its
+//! length. The thread wakes for each tick at which a timeout can expire.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
@@ -28,10 +28,11 @@ use crate::transport::{Outbound, Own};
 /// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
 
-/// Ticks without work after which a node rests. A node with a request each second never does.
+/// Ticks without work after which a node rests. A node that gets a request every second never
+/// rests.
 const QUIET_TICKS: u32 = TICKS_PER_ELECTION;
 
-/// The consensus state, from [`ConsensusDriver::init`] until its thread has ended.
+/// Holds the consensus state, from [`ConsensusDriver::init`] until the consensus thread has ended.
 #[derive(Clone, Default)]
 pub(in crate::node) struct ConsensusDriver(Arc<Mutex<Option<Consensus>>>);
 
@@ -55,8 +56,8 @@ impl ConsensusDriver {
         EventSender { state: Arc::downgrade(&self.0), queue: queue.clone() }
     }
 
-    /// Runs `work` under the lock, or returns `None` after shutdown. It must not wait for the
-    /// writer.
+    /// Runs `work` under the lock, or returns `None` after shutdown. `work` must not wait for the
+    /// writer thread.
     fn with_state<T>(&self, work: impl FnOnce(&mut Consensus) -> T) -> Option<T> {
         os::lock(&self.0).as_mut().map(work)
     }
@@ -64,7 +65,8 @@ impl ConsensusDriver {
     /// Proposes an entry from the writer thread. After shutdown, callers see their channel close.
     pub(in crate::node) fn propose(&self, proposal: Proposal) {
         self.with_state(|consensus| {
-            // If this takes a stop event, the consensus thread notices in its next turn.
+            // If this dequeues a stop event, the consensus thread sees `is_stopped` in its next
+            // turn.
             if consensus.take_events() {
                 consensus.step(ConsensusEvent::Propose(proposal));
             }
@@ -72,7 +74,7 @@ impl ConsensusDriver {
         });
     }
 
-    /// The consensus thread: runs until told to stop.
+    /// The main loop of the consensus thread. Returns after `ConsensusEvent::Stop`.
     pub(in crate::node) fn run(&self) {
         let events = self.with_state(|consensus| {
             consensus.members_changed();
@@ -108,7 +110,8 @@ impl EventSender {
         self.deliver(event);
     }
 
-    /// Returns false if the node is stopping.
+    /// Handles `event` on this thread if the lock is free, and queues it otherwise. Returns false
+    /// if the node is stopping.
     pub(in crate::node) fn deliver(&self, event: ConsensusEvent) -> bool {
         // An event must not overtake a queued one.
         if let Some(state) = self.state.upgrade()
@@ -122,7 +125,8 @@ impl EventSender {
                 consensus.step(event);
                 consensus.process_ready();
             });
-            // A connection's thread would survive a panic, and leave the state half changed.
+            // Exit on a panic, because a connection's thread would survive it and leave the
+            // consensus state inconsistent.
             catch_unwind(work).unwrap_or_else(|_| os::die("the consensus code panicked"));
             return true;
         }
@@ -156,7 +160,6 @@ impl Consensus {
         true
     }
 
-    /// Runs the ticks that are due.
     fn run_due_ticks(&mut self) {
         if self.transport.quiescence().wakeup().try_recv().is_ok() {
             self.run_slept_ticks();
@@ -184,7 +187,8 @@ impl Consensus {
         self.state.ticks.next.unwrap_or_else(os::now) + self.tick * self.state.ticks.slept
     }
 
-    /// Brings the time up to date for `event`, and ends the rest if the event brings work.
+    /// Runs the skipped ticks before `event` is handled, and stops resting if the event brings
+    /// work.
     pub(super) fn wake_for(&mut self, event: &ConsensusEvent) {
         self.run_slept_ticks();
         if !self.is_routine(event) {
@@ -199,7 +203,7 @@ impl Consensus {
         (self.state.ticks.slept, self.state.ticks.quiet) = (0, 0);
     }
 
-    /// Runs the ticks that the thread has slept through so far.
+    /// Runs the ticks that became due while the thread was asleep.
     fn run_slept_ticks(&mut self) {
         while self.state.ticks.slept > 0
             && let Some(due) = self.state.ticks.next.filter(|due| os::now() >= *due)
@@ -210,7 +214,8 @@ impl Consensus {
         }
     }
 
-    /// Whether an idle cluster has this event too, even with a member down.
+    /// Whether `event` also occurs in an idle cluster, even one with a member down. Such an event
+    /// does not end the rest.
     fn is_routine(&self, event: &ConsensusEvent) -> bool {
         if let ConsensusEvent::Message(arrival) = event {
             let payload = &arrival.message.payload;
@@ -241,7 +246,8 @@ impl Consensus {
             return self.core.leader().is_some()
                 && self.transport.quiescence().has_heartbeat_link();
         }
-        // A leader must notice on the very tick that it has lost its majority.
+        // Stay awake while a member is late, because a leader must notice the loss of its majority
+        // on the exact tick.
         let is_late = |id: &NodeId| {
             let late = TICKS_TO_MISS_REST..TICKS_PER_ELECTION;
             self.core.silent_ticks(id).is_some_and(|ticks| late.contains(&ticks))
@@ -250,7 +256,7 @@ impl Consensus {
     }
 }
 
-/// The simulation takes the turns of the consensus thread itself.
+/// Lets the simulation take the turns in place of the consensus thread.
 #[cfg(test)]
 mod simulated {
     use super::{Consensus, ConsensusDriver};

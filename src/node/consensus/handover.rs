@@ -1,10 +1,16 @@
-//! Hands the leadership over: by priority, because a caller asks, or because this node is unfit.
+//! Transfers the leadership to another voter.
 //!
-//! A planned hand-over fails no request. One by priority is put off for as long as that takes. A
-//! caller, a demotion and a removal wait for a limited time.
+//! A leader does this for one of three reasons: another voter has a higher `-raft-priority`, a
+//! caller requests it, or this node is unfit to lead, for example because its disk is full.
 //!
-//! `ranking` chooses the voter. `draining` says how long the request gate stays closed before the
-//! transfer. A node that learns of a transfer closes its gate too, until it knows the new leader.
+//! A planned transfer should fail no request. The leader first closes the request gate, which holds
+//! back new requests, and waits for the running ones. A transfer by priority is postponed for as
+//! long as necessary. A requested transfer, and a demotion or removal of the leader, wait for a
+//! limited time. Any other node that learns of a transfer closes its gate too, until it knows the
+//! new leader.
+//!
+//! `cluster::ranking` chooses the preferred voter, and `draining` decides how long the gate stays
+//! closed before a requested transfer.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -20,10 +26,12 @@ use crate::node::shared::RankQuery;
 use crate::os;
 use crate::raft::{Index, NodeId, Refusal};
 
-/// How long new requests wait for running writes. Then a hand-over by priority is postponed.
+/// How long new requests are held back for running writes before a transfer by priority is
+/// postponed.
 const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
-/// A transfer ends within an election timeout, and its election takes less than another.
+/// The longest time for which the request gate stays closed. After draining, a transfer ends within
+/// one election timeout, and the resulting election takes less than another.
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
 
 /// Minimum interval between step-downs of a leader that cannot write.
@@ -35,17 +43,19 @@ const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// Maximum backoff between transfer attempts, in multiples of `OFFER_AGAIN_AFTER`.
 const OFFER_PAUSES_MAX: u32 = 15;
 
-/// The state of a change of the leader.
+/// The state of leadership transfers on this node.
 #[derive(Default)]
 pub(super) struct HandoverState {
     pub(super) ranking: Ranking,
-    /// The caller whose transfer waits for running requests, and the node that it named.
+    /// A requested transfer that is waiting for running requests to end: the successor that the
+    /// caller specified, if any, and the reply channel.
     asked: Option<(Option<String>, ChangeReply)>,
-    /// The caller that waits for a transfer.
+    /// The reply channel of a requested transfer that has started.
     reply: Option<ChangeReply>,
-    /// The voters that its transfer has tried. Empty if it named one.
+    /// The voters that the requested transfer has tried. Empty if the caller specified the
+    /// successor.
     tried: Vec<NodeId>,
-    /// How far a hand-over by priority has come.
+    /// The progress of a transfer by priority.
     phase: HandoverPhase,
     /// This node has closed its request gate.
     is_closed: bool,
@@ -60,14 +70,16 @@ pub(super) struct HandoverState {
 enum HandoverPhase {
     #[default]
     Idle,
-    /// The requests that were running at the start must end first.
+    /// Waiting for the requests that were running when the transfer was planned. New requests are
+    /// still admitted.
     AwaitingOldRequests,
     /// The request gate has been closed for this many ticks.
     Draining(u32),
     Transferring(NodeId),
 }
 
-/// Orders the candidates for a transfer. The greatest is best, and an earlier field counts first.
+/// Ranks the candidates for a transfer. The greatest value is the best candidate, and fields are
+/// compared in order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SuccessorRank {
     /// `None` for a voter that has not caught up.
@@ -77,7 +89,8 @@ struct SuccessorRank {
 }
 
 impl Consensus {
-    /// Asks the voters that are due, and takes the next step of a hand-over. Called on every tick.
+    /// Queries the voters whose report is due, and advances a transfer by priority. Called on every
+    /// tick.
     pub(super) fn follow_priorities(&mut self) {
         let priority = self.shared.priority();
         self.core.set_low_priority(priority == 0);
@@ -100,6 +113,8 @@ impl Consensus {
         }
     }
 
+    /// Queues requests for the voters' reports on their priority and fitness. A voter that outranks
+    /// this node must also report whether it reaches the other live members.
     fn query_ranks(&mut self, priority: u32) {
         let (core, members) = (&self.core, &self.memberships.latest().members);
         let is_heard = |id: &&NodeId| {
@@ -119,7 +134,8 @@ impl Consensus {
         }
     }
 
-    /// Returns the phase that follows `phase` on the way to a transfer.
+    /// Advances a transfer by priority to the voter `to`, and returns the phase that follows
+    /// `phase`.
     fn next_phase(&mut self, phase: &HandoverPhase, to: NodeId) -> HandoverPhase {
         let waited = match phase {
             HandoverPhase::Idle | HandoverPhase::Transferring(_) => {
@@ -153,8 +169,8 @@ impl Consensus {
         HandoverPhase::Idle
     }
 
-    /// Prepares for giving up the leadership. Returns true once new requests are held back, and the
-    /// running ones have ended or had their time.
+    /// Prepares to give up the leadership. Returns true once new requests are held back and the
+    /// running ones have ended or timed out.
     pub(super) fn drain(&mut self) -> bool {
         let work = self.leader_work();
         let (drain, gate) =
@@ -202,12 +218,14 @@ impl Consensus {
         self.shared.request_gate.open();
     }
 
-    /// `None` without a leader. A leader that does not vote is about to step down.
+    /// Whether the current leader is a voter, or `None` if there is no leader. A leader that is not
+    /// a voter is about to step down.
     pub(super) fn does_leader_vote(&self) -> Option<bool> {
         self.core.leader().map(|leader| self.core.configuration().is_voter(leader))
     }
 
-    /// Notes the leader that was just published, and lets waiting requests go to it.
+    /// Records the leader that was just published. Reopens the request gate once the transfer is
+    /// over, so that the waiting requests go to that leader.
     pub(super) fn note_leader(&mut self) {
         if !self.core.is_leader() {
             self.handover.phase = HandoverPhase::Idle;
@@ -236,7 +254,8 @@ impl Consensus {
         }
     }
 
-    /// Replies with this node's report. The caller finds out whom it reaches.
+    /// Replies with this node's priority and fitness to lead. The caller determines `reaches_all`
+    /// itself.
     pub(super) fn report(&self, reply: oneshot::Sender<RankReport>) {
         let is_busy = self.shared.is_restoring() || self.shared.is_stopping();
         let report = RankReport {
@@ -251,8 +270,9 @@ impl Consensus {
         reply.send(report).ok();
     }
 
+    /// Records a voter's report. `None` means that the query failed.
     pub(super) fn note_report(&mut self, from: &NodeId, mut report: Option<RankReport>) {
-        // An older release does not say what it has applied.
+        // An older release does not report its applied index, so cap the value at its match index.
         if let Some(report) = &mut report {
             report.applied = report.applied.min(self.core.matched(from).unwrap_or(0));
         }
@@ -271,7 +291,7 @@ impl Consensus {
         self.transfer_when_drained();
     }
 
-    /// Begins the transfer that a caller has asked for, once the running requests have ended.
+    /// Starts a requested transfer once the running requests have ended.
     pub(super) fn transfer_when_drained(&mut self) {
         let Some((name, reply)) = self.handover.asked.take() else { return };
         let successor = self.choose_successor(name.as_deref());
@@ -298,7 +318,8 @@ impl Consensus {
         }
     }
 
-    /// Another voter to try if the chosen one is dead. It looked alive if it had only just died.
+    /// Returns another voter to try if the last one tried no longer responds. A voter that had only
+    /// just died may have looked alive when it was chosen.
     fn next_successor(&self) -> Option<NodeId> {
         let tried = &self.handover.tried;
         if self.responds(tried.last()?) {
@@ -366,8 +387,9 @@ impl Consensus {
         }
     }
 
-    /// Gives up leadership if the disk hangs, entries cannot be applied or the node is otherwise
-    /// unfit. If it is re-elected because the others are no better, it tries again later.
+    /// Gives up the leadership if the disk hangs, entries cannot be applied or the node is
+    /// otherwise unfit. If the node is re-elected because the others are no better, it steps down
+    /// again later.
     pub(super) fn step_down_if_unfit(&mut self) {
         let sync_time = self.shared.writer.longest_sync.get();
         let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
@@ -422,9 +444,11 @@ impl Consensus {
         self.core.step_down();
     }
 
-    /// Offers leadership to each voter in turn, with backoff, when this leader is intact but should
-    /// not take writes. It keeps leading until one takes over, because reads need a leader, the
-    /// others may be in the same trouble, and a successor may have to catch up first.
+    /// Offers the leadership to each voter in turn, with backoff, when this leader is intact but
+    /// should not accept writes.
+    ///
+    /// This node remains the leader until a voter takes over, because reads need a leader, the
+    /// other nodes may have the same problem, and a successor may have to catch up first.
     fn offer_leadership(&mut self, why: &str) {
         let own = self.own.node_id();
         let pause = OFFER_AGAIN_AFTER * self.handover.offers.min(OFFER_PAUSES_MAX);

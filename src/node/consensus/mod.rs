@@ -1,10 +1,25 @@
-//! The consensus state, which owns the Raft core and carries out its decisions.
+//! Owns the Raft core and carries out its decisions.
 //!
-//! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
-//! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `body_transfers` (large writes), `reconfiguration` (membership), `handover` and
-//! `draining` (leadership), `divergence` (a leader that lacks committed entries), `page_chain`
-//! (outdated drafts), `clock_watch` (steps of the clock) and `driver` (when ticks run).
+//! The core (`raft::Core`) is a pure state machine. `Consensus` feeds it ticks, peer messages and
+//! proposals. It then takes each `Ready` (the core's list of pending work), passes the entries to
+//! the writer thread, passes the messages to the links (the connections to the peers), and
+//! publishes the node's role in `SharedState`.
+//!
+//! All of this runs under one lock. The holder of that lock must never touch a disk, wait for a
+//! socket or run SQL, so that votes and heartbeats continue during a long statement.
+//!
+//! The methods of `Consensus` are spread over these modules:
+//!
+//! * `driver`: the thread, the lock and the schedule of ticks.
+//! * `proposing`: client writes and the leader's own entries.
+//! * `peers`: messages from and to other nodes.
+//! * `body_transfers`: replication of large payloads that are stored outside the log.
+//! * `reconfiguration`, `tracking` and `addresses`: the membership.
+//! * `leadership_transfer` and `draining`: giving up the leadership.
+//! * `divergence`: a leader that does not have this node's committed entries.
+//! * `page_chain`: detection of page changes that were computed from an outdated database.
+//! * `clock_watch`: steps of the leader's clock.
+//! * `upgrades`: members that run an older release.
 
 mod addresses;
 mod body_transfers;
@@ -48,9 +63,10 @@ use crate::transport::{Outbound, Own};
 pub(super) use driver::{ConsensusDriver, EventSender};
 
 /// Ticks between losing leadership and failing the waiting callers. The next leader usually commits
-/// their writes sooner, and then they get a normal response.
+/// their writes sooner than this, in which case they get a normal response.
 const GIVE_UP_TICKS: u32 = 20;
 
+/// The Raft core, and the state that connects it to the writer thread and to the peers.
 pub(super) struct Consensus {
     core: Core,
     events: Receiver<ConsensusEvent>,
@@ -59,32 +75,37 @@ pub(super) struct Consensus {
     memberships: Memberships,
     /// This node as configured at startup. The membership may have older addresses.
     own: Member,
-    /// The membership was forced by `peers.json` and is not in the log yet.
+    /// The membership was forced by `peers.json` or by a takeover (a manual failover), and is not
+    /// in the log yet.
     owes_members: bool,
     /// Foreign keys were requested at startup, and the database may not enforce them yet.
     wants_foreign_keys: bool,
-    /// Starts at a random value and advances with each entry.
+    /// The source of the random seeds in entries. Starts at a random value and advances with each
+    /// entry.
     seed: u64,
     tick: Duration,
-    /// What this node shares with its transport.
+    /// The identity and state that this node shares with its transport.
     transport: Arc<Own>,
     links: Box<dyn Outbound>,
     peers: PeerTracker,
-    /// The last change that an earlier run has applied. The database may not have it yet.
+    /// The last change of data that this node applied before it was restarted. The database file
+    /// may not contain that change yet.
     changed_before_start: TermRange,
     changes: ChangeQueue,
     handover: HandoverState,
     state: WorkingState,
 }
 
-/// Working state kept between turns.
+/// The part of the consensus state that starts with default values.
 #[derive(Default)]
 struct WorkingState {
+    /// The reply channels of pending read-index requests, by request number.
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
     read_only_tail: ReadOnlyTail,
     pending_pages: PendingPages,
-    /// The leader that was last published as lacking committed entries.
+    /// The leader that was last published as ignored because it does not have all committed
+    /// entries.
     ignored_leader: Option<NodeId>,
     /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
     /// order.
@@ -93,7 +114,7 @@ struct WorkingState {
     flags_proposed_at: Option<Index>,
     /// Receives the outcome of the request that `propose_flags` submitted.
     flags_answer: Option<AnswerReceiver>,
-    /// When to fail the waiting callers after leadership was lost.
+    /// When to fail the waiting callers, after this node has lost the leadership.
     gives_up_at: Option<Instant>,
     /// The `commit`, `commit_once_durable` and `failures` last sent to the writer.
     sent_to_writer: (Index, Index, u64),
@@ -103,7 +124,7 @@ struct WorkingState {
     is_stopped: bool,
     /// The consensus thread has started the links.
     is_running: bool,
-    /// A repair waits for the leader's database. Nothing is applied meanwhile.
+    /// A repair is waiting for the leader's snapshot. No entry is applied in the meantime.
     awaits_snapshot: bool,
     published: Option<LastPublished>,
     ticks: Ticks,
@@ -113,11 +134,11 @@ struct WorkingState {
 /// The schedule of the ticks.
 #[derive(Default)]
 struct Ticks {
-    /// When the next tick is due. `None` before the first.
+    /// When the next tick is due. `None` before the first tick.
     next: Option<Instant>,
-    /// The coming ticks that the thread sleeps through.
+    /// The number of upcoming ticks that the thread will sleep through.
     slept: u32,
-    /// Ticks since the last work.
+    /// The number of ticks since the last event that brought work.
     quiet: u32,
 }
 
@@ -173,9 +194,11 @@ impl Consensus {
         }
     }
 
-    /// Passes on to the core what other threads have published: the synced part of the log, and a
-    /// takeover by another node. This runs before every event, so a node that reports a takeover
-    /// accepts no further entry, even though an idle leader sleeps through its ticks.
+    /// Passes to the core what other threads have published: how much of the log is synced, and
+    /// whether another node has performed a takeover (a manual failover).
+    ///
+    /// This runs before every event, because an idle leader sleeps through its ticks, and a node
+    /// that knows of a takeover must not accept another entry.
     fn read_shared_state(&mut self) {
         self.core.saved(self.shared.writer.saved());
         if self.shared.successor.get().is_some() {
@@ -222,7 +245,8 @@ impl Consensus {
             ConsensusEvent::Message(arrival) => self.receive(arrival),
             ConsensusEvent::LeaderSnapshot { from, term, snapshot, tag, reply } => {
                 self.receive_snapshot(&from, (term, tag), snapshot, reply);
-                // There is one slot for a snapshot, and the next event may bring another.
+                // There is only one slot for a snapshot, so empty it before the next event can
+                // bring another snapshot.
                 self.process_ready();
             }
             ConsensusEvent::AppendEnded { to } => self.core.not_delivered(&to),
@@ -297,24 +321,27 @@ impl Consensus {
 
     fn carry_out_all(&mut self) {
         if matches!(self.core.role(), Role::Candidate { .. }) {
-            // A number from the start would repeat in a virtual machine that is rolled back.
+            // Draw a fresh leadership id each time. An id drawn at startup would repeat in a
+            // virtual machine that is rolled back.
             self.core.set_next_leadership(os::random_u64().max(NO_ID + 1));
         }
         while let Some(ready) = self.core.take_ready() {
             self.carry_out(ready);
         }
-        // What is left was accepted in the turn in which the leadership was lost.
+        // Any remaining entries were accepted just before the leadership was lost, so no `Ready`
+        // will list them.
         self.refuse_accepted(0, &ProposeError::NotLeader);
     }
 
     fn carry_out(&mut self, ready: Ready) {
         if !self.core.is_leader() && self.state.has_led {
-            // Suspend before the log is truncated, or the links could send the replacing entries.
+            // Suspend the links before the log is truncated, or they could send the new leader's
+            // entries that replace ours.
             self.links.suspend();
             // The callers see their channels close.
             self.peers.body_transfers.clear();
-            // An uncommitted entry for the flags may be lost, so repeat it when this node next
-            // leads.
+            // An uncommitted entry from `propose_flags` may be lost, so propose it again when this
+            // node next becomes the leader.
             self.state.flags_proposed_at.take_if(|index| *index > self.core.commit());
         }
         self.state.has_led = self.core.is_leader();
@@ -357,16 +384,20 @@ impl Consensus {
         }
     }
 
-    /// Sends an order to the writer, which outlives this thread unless it exits the process.
+    /// Sends a message to the writer thread. The send cannot fail in practice, because the writer
+    /// outlives this thread unless it exits the process.
     fn order(&self, order: WriterOrder) {
         drop(self.writer.send(order));
     }
 
-    /// Whether this node leads, and has heard from the member within so many ticks.
+    /// Whether this node is the leader and has heard from member `id` within the last `ticks`
+    /// ticks.
     fn has_heard(&self, id: &NodeId, ticks: u32) -> bool {
         self.core.silent_ticks(id).is_some_and(|silent| silent < ticks)
     }
 
+    /// Logs and counts changes of leader and role. On a loss of leadership, starts the timer that
+    /// fails the waiting callers.
     fn announce(&mut self, seen: &LastPublished, was_leading: bool) {
         if let Some(published) = &self.state.published
             && published.leader != seen.leader
@@ -427,6 +458,7 @@ impl Consensus {
     }
 }
 
+/// Builds the Raft core from the state that was recovered from the data directory.
 fn core_of(directory: &mut DataDirectory) -> Core {
     let mut core = Core::new(Start {
         id: directory.identity.node_id(),

@@ -1,10 +1,14 @@
-//! Keeps a leader from proposing changed pages that do not fit the end of its log.
+//! Prevents a leader from proposing page changes that were computed from an outdated database.
 //!
-//! The writer runs requests in a draft of the database, ahead of the log. A draft is outdated if a
-//! load or another leader's write gets into the log first, or if an earlier entry of the draft is
-//! refused. Each page entry names the chain checksum that it starts from, so the leader can compare
-//! that with the checksum at the end of its log. Followers then never have to discard an entry, and
-//! one that does not fit always means damage.
+//! The writer thread runs requests ahead of the log in the draft, a copy-on-write overlay of the
+//! database, and proposes the changed pages. The draft becomes outdated if a load (a replacement of
+//! the database) or another leader's write enters the log first, or if an earlier entry from the
+//! draft is refused.
+//!
+//! Each page entry records the chain checksum, which identifies a state of the database, from
+//! before and after the change. This module tracks the checksum at the end of the leader's log, so
+//! that the leader can check that a new entry starts from it. As a result, followers never have to
+//! discard an entry, and a mismatch on a follower always means corruption.
 
 use std::collections::VecDeque;
 
@@ -15,13 +19,14 @@ use crate::raft::{EntryId, Index, Term};
 #[derive(Default)]
 pub(super) struct PendingPages {
     term: Term,
-    /// Each entry's index and the checksum after it. That is known beforehand only for pages.
+    /// Each entry's index and the chain checksum after it. The checksum is `None` for an entry
+    /// other than a page change, because its result is unknown until it is applied.
     entries: VecDeque<(Index, Option<u64>)>,
 }
 
 impl PendingPages {
-    /// The checksum at the end of the log of the leader of `term`, if it is known yet. The database
-    /// has the checksum `chain` after the entry `applied`.
+    /// Returns the chain checksum at the end of the log of the leader of `term`, or `None` if it is
+    /// not known yet. `chain` is the database's checksum after the entry `applied`.
     pub(super) fn chain_at_end(
         &mut self,
         term: Term,
@@ -36,7 +41,7 @@ impl PendingPages {
         self.entries.back().map_or(chain, |(_, after)| *after)
     }
 
-    /// Must see every command that this node proposes.
+    /// Records a proposed command. Must be called for every command that this node proposes.
     pub(super) fn note(&mut self, id: EntryId, work: &Work) {
         self.enter(id.term);
         let after = match work {
@@ -44,7 +49,8 @@ impl PendingPages {
             Work::Pages(pages) => Some(pages.to),
             Work::Batch(_) | Work::Script { .. } | Work::Load { .. } | Work::Begin { .. } => None,
         };
-        // Nothing before an unknown checksum matters, unless that entry is dropped again.
+        // Consecutive unknown checksums need only one element. Entries before an unknown checksum
+        // matter only if that entry is dropped again, which `drop_after` handles.
         if after.is_none() && self.entries.back().is_some_and(|(_, last)| last.is_none()) {
             self.entries.pop_back();
         }
@@ -59,6 +65,7 @@ impl PendingPages {
         }
     }
 
+    /// Forgets the entries of any other term.
     fn enter(&mut self, term: Term) {
         if self.term != term {
             *self = Self { term, entries: VecDeque::new() };

@@ -1,7 +1,11 @@
-//! Handles peer messages and peer liveness on the consensus thread.
+//! Passes messages between the Raft core and the other nodes, and tracks which peers are alive.
 //!
-//! The Raft core never sees entry bodies, so this module matches them to its entries. Nothing here
-//! waits for the network, because the links have their own threads.
+//! The core knows only the index, term and kind of an entry. This module keeps the bodies of
+//! received entries until the core accepts them, and attaches bodies to outgoing appends. A peer
+//! that waits for a response gets it on the same request, through a `ReplySlot`.
+//!
+//! This code runs under the consensus lock. It never waits for the network, because the links (the
+//! connections to the peers) have their own threads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,14 +34,15 @@ use crate::transport::{APPEND_BYTES_MAX, ReplySlot};
 /// Bytes of the newest entries that are sent from memory. Older ones are read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;
 
-/// Ticks of leader silence before probing it. More than a late heartbeat, far less than an
-/// election.
+/// Ticks without a message from the leader before a follower probes it. This is longer than a late
+/// heartbeat, but much shorter than an election timeout.
 const PROBE_TICKS: u32 = 3;
 
 /// Ticks of silence (some seconds) after which log compaction treats a member as down.
 const LIVE_TICKS: u32 = 200;
 
-/// Link silence after which a member that is receiving a snapshot counts as down.
+/// A member that is receiving a snapshot counts as down once its link has been silent for this
+/// long.
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 
 /// Interval between log lines about a member that lost acknowledged entries.
@@ -46,13 +51,14 @@ const LOG_LOSS_EVERY: Duration = Duration::from_mins(1);
 /// The consensus thread's state about its peers.
 #[derive(Default)]
 pub(super) struct PeerTracker {
-    /// The newest entries, without gaps, ending with the log's last.
+    /// A cache of the newest entries, without gaps, that ends with the last entry of the log.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
     /// Reply channels of open requests, keyed by sender and by whether the request is an append.
     slots: BTreeMap<(NodeId, bool), ReplySlot>,
     /// Bodies of the entries received since the last `process_ready`.
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
+    /// The snapshot received since the last `process_ready`.
     snapshot: Option<LeaderSnapshot>,
     pub(super) body_transfers: BTreeMap<String, BodyTransfer>,
     /// When a dropped message was last logged.
@@ -62,18 +68,19 @@ pub(super) struct PeerTracker {
 }
 
 impl PeerTracker {
-    /// Ends the open append requests without a reply, so that the leader retries at once. After a
-    /// full disk they stay open instead, which slows the retries down.
+    /// Ends the open append requests without a reply, so that the leader retries immediately. While
+    /// the disk is full, this is not called, and the open requests slow the leader's retries down.
     pub(super) fn end_append_requests(&mut self) {
         self.slots.retain(|(_, is_append), _| !is_append);
     }
 
-    /// Takes the body of a just received entry.
+    /// Removes and returns the body of an entry that was just received.
     pub(super) fn arrived(&mut self, id: EntryId) -> Option<Arc<[u8]>> {
         self.arrived.remove(&id)
     }
 
-    /// Drops the received entries that the core did not take, and returns any unused snapshot.
+    /// Drops the received entries that the core did not accept, and returns the received snapshot
+    /// if the core did not use it.
     pub(super) fn forget_arrivals(&mut self) -> Option<LeaderSnapshot> {
         self.arrived.clear();
         self.snapshot.take()
@@ -98,7 +105,8 @@ impl PeerTracker {
         }
     }
 
-    /// Returns cached entries in `from..=last` for one append, or none if `from` is not cached.
+    /// Returns as many cached entries in `from..=last` as fit in one append. Returns no entries if
+    /// `from` is not cached.
     fn recent_from(&self, from: Index, last: Index, bytes_max: usize) -> Vec<Entry> {
         let skipped = self.recent.front().and_then(|first| from.checked_sub(first.id.index));
         let Some(skipped) = skipped else { return Vec::new() };
@@ -174,7 +182,8 @@ impl Consensus {
         self.peers.snapshot = Some(snapshot);
         self.core.step_admitted(from, message, &provenance);
         self.note_leader_contact(from, None, false);
-        // A repair keeps the log, so an idle leader sends no append after it.
+        // A repair keeps the log, so an idle leader sends no append afterwards that could set a new
+        // catch-up target.
         if !self.state.awaits_snapshot {
             self.shared.reset_catch_up();
         }
@@ -209,12 +218,14 @@ impl Consensus {
         if self.core.leader() != Some(from) {
             return;
         }
-        // This comes first, or a reader could take the contact for a proof of fresh data.
+        // Publish the commit index before the contact, or a reader could mistake the contact for
+        // evidence that the local data is fresh.
         if let Some(commit) = commit {
             self.shared.consensus.note_leader_commit(commit, self.core.commit());
         }
         self.shared.consensus.note_leader_heard();
-        // The heartbeat of an older release may name less than is committed.
+        // Use only appends, because the heartbeat of an older release may report less than is
+        // committed.
         if is_append && let Some(commit) = commit {
             self.shared.set_catch_up_to(commit);
         }
@@ -252,8 +263,8 @@ impl Consensus {
 
     /// Sends entries. If the previous append is still in flight, the core retries later.
     ///
-    /// Entries that are not durable must come from memory, because the log may still hold the
-    /// entries that they replace.
+    /// Entries that are not durable yet must come from memory, because the log on disk may still
+    /// hold the older entries that they replace.
     pub(super) fn send_append(&mut self, mut append: Append) {
         let from = append.prev.index + 1;
         let recent = self.peers.recent_from(from, append.last, memory::scaled(APPEND_BYTES_MAX));
@@ -263,13 +274,16 @@ impl Consensus {
         self.links.append_tagged(append, recent, self.memberships.index(), Some(tag));
     }
 
+    /// Publishes the replication progress, advances body transfers, and probes a silent leader.
+    /// Called on every tick.
     pub(super) fn check_peers(&mut self) {
         self.shared.snapshot_transfers.review(self.core.last().index, |id| self.receiver_state(id));
         self.shared.consensus.replication.set(self.replication());
         self.answer_if_held();
         self.ask_holders_again();
         self.log_lost_entries();
-        // While its connection is open, a silent leader is probably resting.
+        // While its connection is open, a silent leader is probably idle and sending fewer
+        // heartbeats.
         let timeout = if self.transport.quiescence().has_heartbeat_link() {
             TICKS_TO_MISS_REST
         } else {
@@ -312,7 +326,7 @@ impl Consensus {
 
     fn receiver_state(&self, id: &NodeId) -> ReceiverState {
         let is_member = self.core.configuration().members().any(|member| member == id);
-        // On a slow link heartbeats may be late because of the snapshot itself.
+        // On a slow link, the snapshot itself may delay the heartbeats.
         let is_answering = self.links.silent_for(id).is_some_and(|time| time < ANSWERS_MAX);
         let is_heard = self.has_heard(id, LIVE_TICKS);
         if !is_member {
@@ -324,6 +338,8 @@ impl Consensus {
         }
     }
 
+    /// Summarises how much of the log the other members have. Members that are receiving a snapshot
+    /// do not count towards the indexes.
     fn replication(&self) -> ReplicationState {
         let members = self.core.configuration().members();
         let others = members.filter(|id| *id != &self.own.node_id());
@@ -355,15 +371,16 @@ impl Consensus {
     }
 }
 
-/// A body that is being sent to the peers.
+/// The progress of sending a detached body (a large payload that is stored outside the log) to the
+/// peers.
 pub(super) struct BodyTransfer {
     pub(super) since: Instant,
-    /// When the holders were last asked about it.
+    /// When the body was last offered to the holders, which keeps them from deleting it.
     pub(super) asked_at: Instant,
     pub(super) holders: BTreeSet<NodeId>,
-    /// The voters that have had no disk space for it, and do not hold it yet.
+    /// The voters that refused the body for lack of disk space, and have not stored it since.
     pub(super) refusers: BTreeSet<NodeId>,
-    /// When a majority first held it.
+    /// When a majority had first stored the body.
     pub(super) majority_at: Option<Instant>,
     pub(super) reply: Sender<Result<(), ProposeError>>,
 }

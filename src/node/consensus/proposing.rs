@@ -1,7 +1,13 @@
-//! Proposes client writes and the leader's own entries.
+//! Proposes client writes and the leader's own entries to the Raft core.
 //!
-//! An entry carries the leader's time and a seed. The archive finds states by the time, and content
-//! tags hold the seed. Changed pages keep the stamp that the writer gave them.
+//! A request that contains SQL is first sent to the writer thread, which runs it and comes back
+//! with a proposal of the changed pages. The core only assigns an index, so the entry's body and
+//! its waiting caller are kept here until the core lists the entry in a `Ready` (its batch of
+//! pending work).
+//!
+//! Each entry has a stamp: the leader's time and a random seed. Point-in-time recovery finds states
+//! by the time, and the content tags that identify backups include the seed. A page entry keeps the
+//! stamp that the writer gave it. Other entries are stamped here.
 
 use std::time::Duration;
 
@@ -26,6 +32,7 @@ pub(super) struct AcceptedEntry {
 }
 
 impl Consensus {
+    /// On a leader, proposes an entry that records a step of the clock, if there has been one.
     pub(super) fn watch_clock(&mut self) {
         if self.core.check_leads().is_err() {
             return;
@@ -37,8 +44,9 @@ impl Consensus {
         }
     }
 
+    /// Admits a proposal, then sends SQL to the writer thread and appends anything else to the log.
     pub(super) fn propose(&mut self, proposal: Proposal) {
-        // The requests behind a page entry were admitted before they ran.
+        // The requests that produced a page entry were already admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))
             && let Err(error) = self.shared.admit(&proposal)
         {
@@ -50,6 +58,7 @@ impl Consensus {
         self.propose_as_is(proposal);
     }
 
+    /// Appends a command to the log without running it first.
     pub(super) fn propose_as_is(&mut self, mut proposal: Proposal) {
         if let ReplyTo::Each(batch) = &proposal.reply
             && batch.required_term.is_some_and(|term| term != self.core.term())
@@ -83,7 +92,7 @@ impl Consensus {
         }
     }
 
-    /// Whether `work` holds changed pages that do not fit the end of the log.
+    /// Whether `work` contains page changes that do not start from the state at the end of the log.
     fn is_outdated(&mut self, work: &Work) -> bool {
         let Work::Pages(pages) = work else { return false };
         let disk = self.shared.writer.disk();
@@ -91,7 +100,7 @@ impl Consensus {
         self.state.pending_pages.chain_at_end(self.core.term(), applied) != Some(pages.from)
     }
 
-    /// Sends a request to the writer, which proposes its entry.
+    /// Sends a request to the writer thread, which runs it and proposes its entry.
     fn send_to_writer(&mut self, proposal: Proposal) {
         if let Err(refusal) = self.core.check_leads() {
             return proposal.refuse(refused(refusal));
@@ -105,7 +114,8 @@ impl Consensus {
         self.state.accepted.push_back(AcceptedEntry { id, body, waiting });
     }
 
-    /// Refuses the accepted entries after `last` that no `Ready` has listed. No peer has seen them.
+    /// Refuses the accepted entries after `last` that no `Ready` has listed. This is a definite
+    /// failure, because no peer has seen them.
     pub(super) fn refuse_accepted(&mut self, last: Index, error: &ProposeError) {
         for accepted in std::mem::take(&mut self.state.accepted) {
             if accepted.id.index <= last {
@@ -137,7 +147,7 @@ impl Consensus {
             }
             NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
         };
-        // A query can read the locks.
+        // A change of the cluster state is not read-only, because a query can read the locks in it.
         let is_read = new.waiting.as_ref().is_some_and(|it| matches!(it.command.work, Work::Read))
             && !Command::is_state_change(&new.entry.body);
         self.state.read_only_tail.note(id.index, is_read || kind == EntryKind::Membership);
@@ -145,8 +155,8 @@ impl Consensus {
         new
     }
 
-    /// Proposes the changes that the command line asks for, once this node leads. They go through
-    /// the log, because a replay must not depend on how the node was started.
+    /// Proposes the changes that the command-line flags require, once this node is the leader. They
+    /// go through the log, because a replay must not depend on how the node was started.
     pub(super) fn propose_flags(&mut self) {
         if !self.core.is_established() || self.state.flags_proposed_at.is_some() {
             return;
@@ -190,7 +200,7 @@ impl Consensus {
         self.state.flags_proposed_at.take_if(|index| *index > last.index);
     }
 
-    /// Resets SQL time to the present, even if entries have later stamps.
+    /// Resets the time that SQL sees to the present, even if entries have later timestamps.
     pub(super) fn set_clock_back(&mut self, reply: oneshot::Sender<Result<(), MemberError>>) {
         let result = if self.core.is_established() {
             let ahead = Duration::from_millis(self.shared.reset_time());
@@ -217,13 +227,14 @@ impl Consensus {
         }
     }
 
+    /// Proposes a statement on the leader's own behalf. It may use the reserved disk space.
     fn propose_by_itself(&mut self, sql: &str) -> AnswerReceiver {
         let ((batch, payload), (reply, answer)) = (own_statement(sql), oneshot::channel());
         self.propose(Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Reserve));
         answer
     }
 
-    /// The time and the seed for the next entry.
+    /// Returns the time and the random seed for the next entry.
     fn stamp(&mut self) -> Stamp {
         self.shared.next_stamp(&mut self.seed)
     }
@@ -259,7 +270,8 @@ mod tests {
     use crate::storage::{Log, Options};
     use crate::transport::{Links, Own};
 
-    /// A leader of a cluster of one whose log ends with its no-op, entry 2, all saved.
+    /// Creates the leader of a single-node cluster. Its log is fully saved and ends with its no-op,
+    /// entry 2.
     fn leader(folder: &std::path::Path) -> (Consensus, Receiver<WriterOrder>) {
         let member = Member {
             id: "a".to_owned(),
@@ -336,7 +348,8 @@ mod tests {
         answer
     }
 
-    /// Does what the writer of a legacy cluster does with the requests that it was sent.
+    /// Acts as the writer thread of a legacy cluster, which proposes each request as SQL without
+    /// running it first.
     fn log_sql(consensus: &mut Consensus, orders: &Receiver<WriterOrder>) {
         for order in orders.try_iter() {
             if let WriterOrder::Run(request) = order {
@@ -383,7 +396,8 @@ mod tests {
         log_sql(&mut consensus, &orders);
         consensus.process_ready();
         assert!(consensus.core.is_leader());
-        // The other leader has another no-op at index 2. Its successor is no better.
+        // The other leader has a different no-op at index 2, and so do the leaders of its later
+        // terms.
         for term in [2, 3, 4] {
             let tag = crate::raft::HistoryTag::parse("c=2:bb:2 l=bb");
             let message = Message { term, payload: Payload::Heartbeat { commit: 9, round: 1 } };

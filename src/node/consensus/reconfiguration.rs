@@ -1,6 +1,12 @@
-//! Carries out membership changes, one committed change at a time.
+//! Carries out membership changes on the leader, and tracks the membership on every node.
 //!
-//! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
+//! Requests such as joins and removals wait in a queue, because only one change may be uncommitted
+//! at a time. `cluster::changes` computes the next membership, and the Raft core decides whether it
+//! may be proposed now. A request can need several steps, so it is evaluated again after each
+//! commit, until nothing remains to change.
+//!
+//! The leader also queues requests of its own: it promotes joining members that have caught up, and
+//! reaps (removes) members that have been silent for longer than the configured time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -26,8 +32,8 @@ use crate::stats::{self, Stat};
 /// Limit on queued requests, far above the size of a cluster.
 const WAITING_MAX: usize = 64;
 
-/// A response counts as a sign of life only if it arrives this long after a request to remove a
-/// member. An earlier one may have been on its way when its sender died.
+/// A response proves that a member is alive only if it arrives at least this long after a request
+/// to remove a member. An earlier response may have been in flight when its sender died.
 const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
 pub(super) type ChangeReply = oneshot::Sender<Result<(), MemberError>>;
@@ -45,12 +51,14 @@ pub(super) struct ChangeQueue {
     silent_since: BTreeMap<NodeId, Instant>,
     reap_after: ReapAfter,
     addresses: AddressOverrides,
-    /// Index of the entry that removed this node, as reported by a peer. The local log lacks it.
+    /// Index of the entry that removed this node, as reported by a peer. That entry is not in the
+    /// local log.
     removed_by: Option<Index>,
     stops_when_removed: bool,
-    /// The file that exists while this node is away by its own request.
+    /// The marker file that exists while this node has left the cluster at its own request.
     leave_marker: PathBuf,
-    /// The last term in which this node has proposed a change of the cluster state.
+    /// The last term in which this node proposed a change of the cluster state (users, settings and
+    /// locks).
     pub(super) state_proposed_in: Option<Term>,
 }
 
@@ -125,7 +133,8 @@ impl Consensus {
                     Ok(())
                 }
                 Ok(NextChange::Propose(mut members)) => {
-                    // A single voter cannot tell a dead replica from one that has taken over.
+                    // Do not record the replica as removed, because a single voter cannot
+                    // distinguish a dead replica from one that has performed a takeover.
                     if is_reaping(&request, reply.as_ref()) && members.voters() == 1 {
                         members.removed.clone_from(&self.memberships.latest().removed);
                     }
@@ -147,7 +156,7 @@ impl Consensus {
         }
     }
 
-    /// Whether the change that is under way or next takes the vote from this node.
+    /// Whether the pending change, or else the next queued one, demotes or removes this node.
     pub(super) fn is_demoting_itself(&self) -> bool {
         let pending = self.changes.pending.as_ref().map(|(_, request, _)| request);
         let request = pending.or_else(|| self.changes.waiting.front().map(|(request, _)| request));
@@ -159,7 +168,8 @@ impl Consensus {
     }
 
     /// Whether every voter has responded or timed out since the first call for this request. A
-    /// voter that has just died must not count towards the remaining majority.
+    /// voter that has just died must not count towards the remaining majority. For a promotion,
+    /// non-voters are checked too.
     fn is_liveness_known(&mut self) -> bool {
         let waited = *self.changes.waited_ticks.get_or_insert(0);
         let configuration = self.core.configuration();
@@ -192,8 +202,8 @@ impl Consensus {
         Ok(change)
     }
 
-    /// The end of the log an election timeout ago. A member that holds it has caught up (thesis,
-    /// 4.2.1).
+    /// Returns the last log index as of one election timeout ago. A member that has this entry
+    /// counts as caught up (Raft thesis, section 4.2.1).
     pub(super) fn catch_up_index(&self) -> Index {
         self.changes.ends.front().copied().unwrap_or(Index::MAX)
     }
@@ -210,7 +220,8 @@ impl Consensus {
         let members = self.memberships.latest();
         for member in members.members.values() {
             let id = member.node_id();
-            // A large load may lie between the recent end of the log and the entry that added it.
+            // The member must also have the entry that added it. A large load may lie between the
+            // catch-up index and that entry.
             let has_membership = self.core.matched(&id) >= Some(self.memberships.index());
             if member.is_joining && has_membership && self.has_caught_up(&id) {
                 let request = ChangeRequest::Promote { id: member.id.clone() };
@@ -377,6 +388,8 @@ impl Consensus {
         }
     }
 
+    /// Publishes and logs the removal of this node, and stops the node if so configured. Does
+    /// nothing if the node left at its own request, or if the removal is already known.
     fn note_own_removal(&mut self, index: Index) {
         if fs::is_present(&self.changes.leave_marker)
             || std::mem::replace(&mut *self.shared.is_removed.edit(), true)
@@ -404,12 +417,14 @@ fn is_join(request: &ChangeRequest) -> bool {
     matches!(request, ChangeRequest::Join { .. })
 }
 
-/// Whether the leader itself wants this removal. Then nobody waits for the result.
+/// Whether this is a removal that the leader queued itself, which is recognised by the absence of a
+/// waiting caller.
 fn is_reaping(request: &ChangeRequest, reply: Option<&ChangeReply>) -> bool {
     matches!(request, ChangeRequest::Remove { .. }) && reply.is_none()
 }
 
-/// Whether a member is gone, or has another data directory or Raft address.
+/// Whether a member of `before` is missing from `after`, or has a different data directory or Raft
+/// address there.
 fn displaces(before: &Membership, after: &Membership) -> bool {
     before.members.values().any(|old| {
         let new = after.members.get(&old.id);
@@ -419,7 +434,8 @@ fn displaces(before: &Membership, after: &Membership) -> bool {
     })
 }
 
-/// Whether a voter has proved to be alive or dead after a request has `waited` some ticks.
+/// Whether a voter that has been `silent` for some ticks is known to be either alive or dead, after
+/// a request has `waited` some ticks.
 fn is_known(silent: u32, waited: u32) -> bool {
     silent >= TICKS_PER_ELECTION || silent + IN_FLIGHT_TICKS <= waited
 }

@@ -1,12 +1,14 @@
-//! What the consensus thread remembers about the entries in the log.
+//! Two records that the consensus state keeps about the entries in the log.
 //!
-//! It keeps the memberships, so that truncation restores the previous one (thesis, 4.1). The Raft
-//! core does the same with ids only. This list also has the addresses. Every change passes through
-//! here, on every node, so this is where it is logged.
+//! `Memberships` keeps the recent memberships, so that truncating the log restores the previous one
+//! (Raft thesis, section 4.1). The Raft core does the same with node ids only, whereas this list
+//! also has the addresses. Every membership change passes through this list on every node, so
+//! changes are logged here.
 //!
-//! The writer applies nothing during a long statement. Strong reads and changes of the membership
-//! are committed meanwhile, but leave the database as it is. So it keeps their indexes, and a
-//! linearizable read does not wait for them.
+//! `ReadOnlyTail` keeps linearizable reads from waiting for a long statement. The writer thread
+//! applies nothing during such a statement, but strong reads and membership changes are still
+//! committed. Those entries leave the database unchanged, so a read does not have to wait until
+//! they are applied.
 
 use std::ops::Range;
 
@@ -19,7 +21,7 @@ use crate::raft::{EntryId, Index};
 pub(super) struct Memberships(Vec<(Index, Membership)>);
 
 impl Memberships {
-    /// Takes the memberships found at startup, in log order.
+    /// Creates the list from the memberships found at startup, in log order.
     pub(super) fn new(mut known: Vec<(Index, Membership)>) -> Self {
         if known.is_empty() {
             known.push((0, Membership::default()));
@@ -40,8 +42,8 @@ impl Memberships {
         self.0.last().expect("there is always one")
     }
 
-    /// Adds an entry, replacing any from its index on. One that predates a manual recovery leaves
-    /// the members unchanged.
+    /// Adds the membership in entry `id`, replacing any at that index or later. A membership that
+    /// predates a manual recovery leaves the members unchanged.
     pub(super) fn push(&mut self, id: EntryId, membership: Membership, why: &str) {
         self.drop_after(id.index - 1);
         let membership = membership.after(self.latest(), id.term);
@@ -77,12 +79,13 @@ fn log_change(before: &Membership, after: &Membership, index: Index, why: &str) 
     }
 }
 
-/// The log's last run of entries that cannot change the database.
+/// The indexes of the log's last run of consecutive entries that cannot change the database.
 #[derive(Default)]
 pub(super) struct ReadOnlyTail(Range<Index>);
 
 impl ReadOnlyTail {
-    /// Must see every entry that is appended to the log, also one that replaces another.
+    /// Records an entry. Must be called for every entry that is appended to the log, including one
+    /// that replaces another.
     pub(super) fn note(&mut self, index: Index, is_read_only: bool) {
         if !is_read_only {
             self.0.end = self.0.end.min(index);
@@ -93,7 +96,8 @@ impl ReadOnlyTail {
         }
     }
 
-    /// An entry after which the database is the same as after the entry at `index`.
+    /// Returns the earliest known entry after which the database is the same as after the entry at
+    /// `index`.
     pub(super) fn before(&self, index: Index) -> Index {
         if self.0.contains(&index) { self.0.start - 1 } else { index }
     }

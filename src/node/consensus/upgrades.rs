@@ -1,14 +1,17 @@
-//! Keeps the cluster state and members of release 0.4.0 apart.
+//! Ensures that a cluster never has both a cluster state and a member that cannot read it.
 //!
-//! Both the first change of the state and a join are checked under the consensus lock, so the
-//! later one is refused.
+//! The cluster state is the replicated map of users, settings and locks, which releases before
+//! 0.5.0 do not understand. Its first change is refused while such a node is a member, and such a
+//! node cannot join once the state exists. Both checks run under the consensus lock, so if the two
+//! requests race, the later one is refused.
 
 use super::Consensus;
 use crate::node::cluster::changes::{ChangeRefused, ChangeRequest};
 use crate::node::requests::ProposeError;
 
 impl Consensus {
-    /// Must precede each proposal of a change of the state.
+    /// Checks that all members understand the cluster state. Must be called before each proposal of
+    /// a change to that state.
     pub(super) fn admit_state_change(&mut self) -> Result<(), ProposeError> {
         if !self.has_cluster_state()
             && let Some(id) = self.memberships.latest().not_upgraded(&self.own.id).first()
@@ -21,12 +24,14 @@ impl Consensus {
         Ok(())
     }
 
-    /// Whether `request` must wait, because an earlier leader's entry may yet begin the state.
+    /// Whether `request` is a join by an older release that must wait, because an earlier leader's
+    /// unapplied entry may still create the cluster state.
     pub(super) fn awaits_cluster_state(&self, request: &ChangeRequest) -> bool {
         matches!(request, ChangeRequest::Join { is_upgraded: false, .. })
             && self.shared.writer.disk().applied.term < self.core.term()
     }
 
+    /// Refuses a join by an older release if the cluster state exists.
     pub(super) fn check_release(&self, request: &ChangeRequest) -> Result<(), ChangeRefused> {
         match request {
             ChangeRequest::Join { member, is_upgraded: false, .. } if self.has_cluster_state() => {

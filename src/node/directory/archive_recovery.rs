@@ -1,17 +1,20 @@
-//! Takes from the archives of a sole voter what it has lost: the end of its log, or its database.
+//! Recovers the lost end of the log, or the lost database, of a sole voter from its archives.
 //!
-//! An archive holds only committed entries. So a log that it continues has lost acknowledged
-//! writes, unless the data directory was put back on purpose. Each start begins a term, so the
-//! archive then ends in a term that this log has never seen.
+//! A sole voter has no peer from which to fetch lost data. It may have an *archive*: committed log
+//! entries that it has uploaded to a backup target. At each start that follows a crash or finds
+//! damage, the log is compared with the archives.
 //!
-//! The log is compared with the archives at each start that follows a crash or finds damage.
+//! An archive holds only committed entries. If it continues beyond the local log, the node has lost
+//! acknowledged writes, unless an older copy of the data directory was put back on purpose. That
+//! case is recognisable because each start begins a new term, so the archive then ends in a term
+//! that the local log has never seen.
 //!
-//! | the start finds                               | and then               |
-//! |-----------------------------------------------|------------------------|
-//! | all that it knows to be lost in an archive    | takes it, and goes on  |
-//! | lost entries that it cannot read, or a load   | stops                  |
-//! | a loss that no archive within reach makes up  | stops                  |
-//! | no sign of a loss, and no answer in time      | goes on with a warning |
+//! | the start finds | result |
+//! |---|---|
+//! | everything that is known to be lost in an archive | appends it and continues |
+//! | lost entries that it cannot read, or a load (a replaced database) | stops |
+//! | a loss that no reachable archive covers | stops |
+//! | no sign of a loss, and no response in time | continues with a warning |
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,16 +36,18 @@ use crate::util::sort;
 /// network is often not back yet.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The same if the log is damaged. It allows for a disk that spins up, or for a slow uplink.
+/// How long a start waits for the targets if its log is damaged. It allows for a disk that has to
+/// spin up, or for a slow uplink.
 const WAIT_MAX_DAMAGED: Duration = Duration::from_mins(1);
 
 /// Bytes of the log that are read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// The folder for downloads, inside that of the log.
+/// The temporary directory for downloads, inside the log directory.
 const SCRATCH: &str = "refill";
 
-/// The cluster state after all entries of the log. The replay reports an unreadable entry.
+/// Returns the cluster state (users, targets, settings and locks) after all entries of the log.
+/// Stops silently at an unreadable entry, because the later replay reports that error.
 pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> ClusterState {
     let mut state = checkpoint.cluster_state();
     let mut next = checkpoint.applied.index + 1;
@@ -57,10 +62,10 @@ pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> Cluster
     state
 }
 
-/// The archives of `-auto-backup`, and those of the cluster's targets.
+/// Access to the archives of `-auto-backup` and of the backup targets in the cluster state.
 pub(crate) trait ArchiveSource {
-    /// Returns the newest timeline under this cluster name at each target, or why it cannot be
-    /// read.
+    /// Returns, for each target, the newest timeline (series of database states) stored under the
+    /// cluster name `history`, or the error from reading it.
     fn timelines(
         &self,
         history: &str,
@@ -69,28 +74,32 @@ pub(crate) trait ArchiveSource {
     ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>>;
 }
 
-/// Takes consecutive entries. The last one may come with the file of its detached body.
+/// A callback that receives consecutive entries. If the last entry has a detached body (a payload
+/// stored outside the log), the second argument is the file with that body.
 pub(crate) type TakeEntries<'a> = &'a mut dyn FnMut(&[Entry], Option<&Path>) -> io::Result<()>;
 
-/// One timeline at one target. Only `build` and `read` need a key.
+/// One timeline at one target. Only `build` and `read` need a decryption key.
 pub(crate) trait ArchivedTimeline: Send {
-    /// The last entry that its log or a backup has.
+    /// Returns the last entry that the archived log or a backup contains.
     fn last(&self) -> EntryId;
 
-    /// It may lack the latest term range, and its last range may go further than it says.
+    /// Returns the lineage, which identifies the writes of each term by a random id. The latest
+    /// term may be missing, and the last term range may extend further than recorded.
     fn lineage(&self) -> &Lineage;
 
-    /// The command that writes its newest state to `file`.
+    /// Returns the command with which an operator can write the newest state to `file`.
     fn restore_command(&self, file: &str) -> Advice;
 
-    /// Builds the database as of `entry` in the folder `scratch`.
+    /// Builds the database as of `entry` in the temporary directory, and returns the path of the
+    /// file.
     fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf>;
 
-    /// Gives `take` all entries that follow `after`, or fails. It works in the folder `scratch`.
+    /// Passes all entries after the index `after` to the callback, or fails. Downloads go to the
+    /// temporary directory.
     fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()>;
 }
 
-/// What the node's own files say about the end of its log.
+/// What the node's own files indicate about the end of its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogTail {
     Intact,
@@ -101,29 +110,31 @@ pub(super) enum LogTail {
 /// The result of the comparison with the archives.
 #[derive(Default)]
 pub(super) struct RefillOutcome {
-    /// The timeline that goes furthest beyond the log as it was.
+    /// The timeline that extends furthest beyond the log as it was before the recovery.
     pub(super) ahead: Option<Box<dyn ArchivedTimeline>>,
     /// Why timelines or their entries could not be read.
     pub(super) failures: Vec<io::Error>,
 }
 
 impl RefillOutcome {
-    /// The last entry of the archives, if `log` still lacks it.
+    /// Returns the last entry of the archives, if `log` still ends before it.
     pub(super) fn lacking(&self, log: &Log) -> Option<EntryId> {
         self.ahead.as_ref().map(|it| it.last()).filter(|last| last.index > log.last().index)
     }
 }
 
-/// A sole voter that is starting.
+/// The inputs for recovering a sole voter at startup.
 pub(super) struct ArchiveRecovery<'a> {
     pub(super) archives: &'a dyn ArchiveSource,
+    /// The name under which the archives store this node's writes.
     pub(super) history: &'a str,
     pub(super) directory: &'a Path,
     pub(super) checkpoint: &'a Standing,
 }
 
 impl ArchiveRecovery<'_> {
-    /// Builds the database of the checkpoint in the folder `scratch`, if an archive has it.
+    /// Builds the database as of the checkpoint in `temp_dir`, and returns its path. Returns `None`
+    /// if no archive can supply it.
     pub(super) fn database(&self, scratch: &Path) -> Option<PathBuf> {
         let Standing { applied, changed, .. } = *self.checkpoint;
         let (state, own) = (self.checkpoint.cluster_state(), self.checkpoint.lineage());
@@ -142,7 +153,7 @@ impl ArchiveRecovery<'_> {
         timelines.into_iter().find_map(|found| found.and_then(build).inspect_err(warn).ok())
     }
 
-    /// Durably appends what the archives have beyond `log`, as far as it can be read.
+    /// Durably appends to `log` the later entries from the archives, as far as they can be read.
     pub(super) fn refill(&self, log: &mut Log, end: LogTail) -> io::Result<RefillOutcome> {
         let wait_max = if end == LogTail::Damaged { WAIT_MAX_DAMAGED } else { WAIT_MAX };
         let (mut refill, mut ahead, last) = (RefillOutcome::default(), Vec::new(), log.last());
@@ -194,6 +205,7 @@ impl ArchiveRecovery<'_> {
         Ok(continues(&timeline.lineage().term_ranges, &self.lineage_at_end(log)?.term_ranges, last))
     }
 
+    /// Returns the lineage of the database after all entries of the log.
     fn lineage_at_end(&self, log: &Log) -> io::Result<Lineage> {
         let (mut lineage, mut changed) = (self.checkpoint.lineage(), self.checkpoint.changed);
         let mut next = self.checkpoint.applied.index + 1;
@@ -223,7 +235,7 @@ impl ArchiveRecovery<'_> {
                 io::copy(&mut File::open(body)?, &mut staging)?;
                 staging.finish()?;
             }
-            // A write that does not fit takes all buffered records with it.
+            // Sync first, because a write that does not fit on the disk loses all buffered records.
             log.sync().map_err(io::Error::other)?;
             for entry in entries {
                 if entry.id.term > log.hard_state().term {
@@ -237,8 +249,8 @@ impl ArchiveRecovery<'_> {
     }
 }
 
-/// Whether an archive has the same changes as a log that ends at `last`, as far as both lineages
-/// go.
+/// Whether an archive has the same changes as the local log, which ends at `last`. Only the terms
+/// that both lineages cover are compared.
 fn continues(archived: &[TermRange], own: &[TermRange], last: EntryId) -> bool {
     let (Some(oldest), Some(newest)) = (archived.first(), archived.last()) else { return true };
     let open = TermRange { last: Index::MAX, ..*newest };

@@ -1,8 +1,10 @@
-//! Examines the database, and decides what becomes of a damaged one.
+//! Examines the database at startup, and plans how to replace it if it is damaged.
 //!
-//! With other voters, a node starts without a database that cannot be opened. It keeps its log and
-//! its vote, and repairs itself as from any other damage. A sole voter builds the database of its
-//! mark from an archive. A lost mark or identity is left to `refill`.
+//! If there are other voters, a node whose database cannot be opened starts without it. The node
+//! keeps its log and its vote, and repairs itself as after any other damage. A sole voter instead
+//! rebuilds the database as of its checkpoint record (`Mark`) from an archive, the log and backups
+//! stored at a backup target. `node::refill` handles the loss of the checkpoint record or of the
+//! identity file.
 
 use std::path::PathBuf;
 
@@ -22,13 +24,15 @@ use crate::node::settings::Settings;
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// The folder in which the database is built from an archive.
+/// The temporary directory in which the database is built from an archive.
 const SCRATCH: &str = "raft/database";
 
 /// The database that a node would start with.
 pub(super) enum DatabasePlan {
+    /// Start with the existing files.
     Keep(Marked),
-    /// The damaged files go aside. Without a `built` one, the database comes from the leader.
+    /// Move the damaged files aside. `built` is the replacement from an archive, with its temporary
+    /// directory. If it is `None`, the database comes from the leader.
     Replace {
         mark: Mark,
         cause: String,
@@ -37,6 +41,8 @@ pub(super) enum DatabasePlan {
 }
 
 impl DatabasePlan {
+    /// Plans from the result of `recovery::examine`. Fails if the database can be neither opened
+    /// nor replaced.
     pub(super) fn new(
         examined: Result<Marked, RecoveryError>,
         settings: &Settings,
@@ -72,6 +78,7 @@ impl DatabasePlan {
         }
     }
 
+    /// Returns the applied state that the database will have.
     pub(super) fn standing(&self) -> &Standing {
         match self {
             Self::Keep(marked) => &marked.mark().standing,
@@ -101,7 +108,7 @@ impl DatabasePlan {
                 );
                 let mut machine = StateMachine::open(&options).map_err(start_error)?;
                 if let Some((file, _)) = &built {
-                    // In another mode it would be copied, which needs room.
+                    // A file in another journal mode would be copied, which needs free space.
                     replace::write_journal_bytes(file, replace::WAL_BYTES).map_err(start_error)?;
                     machine.install(file, mark.standing).map_err(start_error)?;
                 }
@@ -113,6 +120,8 @@ impl DatabasePlan {
     }
 }
 
+/// Checks that the database can be opened, with the members in its checkpoint record as a source
+/// for damaged pages.
 fn check_opens(marked: Marked, settings: &Settings) -> Result<Marked, OpenError> {
     let members = Membership::decode(marked.mark().standing.membership.as_bytes());
     let peers =

@@ -1,9 +1,10 @@
 //! `quorlited forget DIR` moves a stopped node's data aside so that it can rejoin as a new node.
 //!
-//! An empty directory gets a new incarnation, so the leader removes the old voter before the node
-//! votes again. Nothing is deleted.
+//! Nothing is deleted. The emptied directory gets a new incarnation (the random part of a node's
+//! Raft id), so the leader removes the old voter before the node votes again.
 //!
-//! A node does the same by itself with a data directory that was never written to.
+//! A node also resets itself in this way if it is to join another cluster and no client has ever
+//! written to it. The `StartPlan` methods here determine whether that is the case.
 
 use std::path::{Path, PathBuf};
 
@@ -26,8 +27,9 @@ use crate::storage::lock::DirectoryLock;
 /// Name prefix of the directory that receives the old data.
 const ASIDE: &str = "forgotten-";
 
-/// The files to move, in order. A node with an identity but no log knows of its loss, so a crash
-/// midway cannot leave a node that trusts partial data.
+/// The files to move, in order. The log goes first and the identity last. A node with an identity
+/// but no log knows that it has lost data, so a crash midway cannot leave a node that trusts
+/// partial data.
 const CONTENT: [&str; 11] = [
     "raft",
     "db",
@@ -75,7 +77,8 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
     ))
 }
 
-/// A line for an operator who leaves this directory behind. Empty if it has no settings.
+/// Returns a warning that a new cluster will not have this directory's users and settings, or an
+/// empty string if it has none.
 pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
     let mark = Mark::read(&directory.join("db"));
     if !mark.is_ok_and(|mark| mark.standing.cluster_state().has_settings()) {
@@ -85,6 +88,7 @@ pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
      password. Add them again before you restore: quorlite users, backups add, settings.\n"
 }
 
+/// Returns the names in `CONTENT` that exist in `directory`. Fails if there are none.
 fn content_of(directory: &Path) -> Result<Vec<&'static str>, StartError> {
     let names: Vec<&str> =
         CONTENT.into_iter().filter(|name| fs::is_present(&directory.join(name))).collect();
@@ -94,7 +98,8 @@ fn content_of(directory: &Path) -> Result<Vec<&'static str>, StartError> {
     Ok(names)
 }
 
-/// Returns the directory that has received the content. The caller holds the lock.
+/// Moves the node's files into a new subdirectory, and returns its path. The caller must hold the
+/// directory lock.
 pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
     let (names, aside) = (content_of(directory)?, next_aside(directory));
     durable::create_folder(&aside).map_err(start_error)?;
@@ -122,7 +127,8 @@ impl StartPlan {
         fs::read_dir(directory.join("db")).is_ok_and(|files| !files.flatten().any(is_large))
     }
 
-    /// What the database and the entries that are not applied yet hold.
+    /// Determines whether the database, including the entries that are not applied yet, is empty,
+    /// holds only a restored backup, or has been written to.
     pub(in crate::node) fn local_data(&self) -> Result<LocalData, StartError> {
         let bytes = match &self.stored.database {
             DatabasePlan::Keep(marked) => {

@@ -1,7 +1,19 @@
-//! Opens and validates a data directory. Starts no threads.
+//! Opens and validates a node's data directory at startup. Starts no threads.
 //!
-//! A start first judges, and then acts. `plan` reads the files and finds each reason to refuse. It
-//! removes, cuts and moves nothing that may hold data. Only [`DataDirectory::carry_out`] does.
+//! A refused start must not destroy data, so a start has two phases. `plan` reads the files and
+//! finds every reason to refuse, without removing, truncating or moving anything that may hold
+//! data. Only [`DataDirectory::carry_out`] then makes such changes.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `plan` | the first phase, which produces a `StartPlan` |
+//! | `database` | checks the database, and plans the replacement of a damaged one |
+//! | `opening` | opens the Raft log, and plans the repair of a damaged one |
+//! | `archive_recovery` | recovers lost data from the archive (the log at a backup target) |
+//! | `scan` | reads the terms, memberships and detached bodies from the log |
+//! | `skipped` | `raft/skip.json`, the entries that an operator wants skipped |
+//! | `forget` | moves all data aside, so that the node starts as a new node |
+//! | `writes` | whether an entry may change the database |
 
 pub(super) mod archive_recovery;
 mod database;
@@ -53,12 +65,12 @@ pub(super) fn start_error(error: impl fmt::Display) -> StartError {
     StartError(error.to_string())
 }
 
-/// A folder that is removed on drop.
+/// A temporary directory that is removed on drop.
 struct ScratchFolder(PathBuf);
 
 impl Drop for ScratchFolder {
     fn drop(&mut self) {
-        // Its next use removes what stays.
+        // An error can be ignored, because the next use of the directory removes any leftovers.
         durable::remove_folder(&self.0).ok();
     }
 }
@@ -67,15 +79,20 @@ impl Drop for ScratchFolder {
 pub(super) struct DataDirectory {
     /// Held until the node has stopped.
     pub(super) lock: DirectoryLock,
+    /// Disk space that is set aside, and released when the disk is full.
     pub(super) reserve: Reserve,
     pub(super) identity: IdentityFile,
     pub(super) log: Log,
     pub(super) machine: StateMachine,
-    /// The last change that was applied before this start, as far as the log still has it.
+    /// The last entry that changed the database before this start, or the default id if the log no
+    /// longer has it.
     pub(super) changed: EntryId,
-    /// The log is applied up to here without a leader.
+    /// The last entry that is known to be committed. The node applies the log up to here without
+    /// waiting for a leader.
     pub(super) committed: EntryId,
+    /// The change data capture events that await delivery, if capture is on.
     pub(super) outbox: Option<Arc<Outbox>>,
+    /// Whether the change data capture endpoint is notified when a file replaces the database.
     pub(super) announces_loads: bool,
     pub(super) box_settings: BoxSettings,
     /// Entries that the operator has listed to be skipped.
@@ -84,16 +101,18 @@ pub(super) struct DataDirectory {
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
     pub(super) history: History,
-    /// Detached bodies that log entries refer to.
+    /// The SHA-256 of each detached body (a large payload stored outside the log), with the index
+    /// of the entry that refers to it.
     pub(super) named_bodies: Vec<(Index, String)>,
-    /// The last stamp in the log, or 0. After a step back of the clock it is not the highest.
+    /// The timestamp of the last command in the log in Unix milliseconds, or 0. It is not the
+    /// highest timestamp if the clock has stepped back.
     pub(super) clock: i64,
     /// The membership at the log's start, then each one in the log, except those superseded by a
     /// manual recovery. Empty in a new directory.
     pub(super) memberships: Vec<(Index, Membership)>,
-    /// The membership was forced by `peers.json` and is not in the log yet.
+    /// Whether a manual recovery has forced a membership that is not in the log yet.
     pub(super) owes_members: bool,
-    /// The forced membership has the same voters as the one before it.
+    /// Whether the forced membership has the same voters as the one before it.
     pub(super) keeps_voters: bool,
 }
 
@@ -103,7 +122,7 @@ impl DataDirectory {
         Self::carry_out(StartPlan::new(settings, None)?, settings)
     }
 
-    /// Changes the files as planned. Only a failing disk can end the start now.
+    /// Changes the files as planned. From here on, only a disk failure can abort the start.
     pub(super) fn carry_out(plan: StartPlan, settings: &Settings) -> Result<Self, StartError> {
         let (directory, is_in_doubt) = (&settings.directory, plan.is_in_doubt());
         let StoredState { database, log, repair, content } = plan.stored;
@@ -112,7 +131,8 @@ impl DataDirectory {
         {
             log::warn!("the disk is full, and the local past cannot be removed: {error}");
         }
-        // The mark comes first, because the log may begin at a state that only the WAL has.
+        // Write the checkpoint record first, because the log may begin at a state that only the WAL
+        // has.
         let mut machine = database.carry_out(settings)?;
         let mut log = repair.carry_out(log, &directory.join("raft"))?;
         if is_in_doubt && !log.hard_state().is_in_doubt() {
@@ -129,7 +149,7 @@ impl DataDirectory {
         let held = |entry| if scan::holds(&log, entry) { entry } else { EntryId::default() };
         let changed = held(plan.watermark.changed);
         let mut committed = machine.applied();
-        // Entries do not fit a database that awaits its repair.
+        // Entries cannot be applied to a database that awaits repair.
         if !machine.readers().is_unproven() {
             committed = committed.max(changed).max(held(plan.watermark.committed));
         }
@@ -195,7 +215,8 @@ impl DataDirectory {
         self.identity.bind(&cluster).map_err(start_error)
     }
 
-    /// Durably sets the members by hand. The start after a crash repeats this.
+    /// Durably installs the membership from a manual recovery. If a crash interrupts this, the next
+    /// start repeats it.
     fn force(
         &mut self,
         forced: &Membership,
@@ -243,7 +264,8 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Whether a leader captured changes before this node did.
+    /// Whether any applied entry carries change events, which shows that a leader captured changes
+    /// before this node did.
     fn has_applied_events(&self) -> Result<bool, StartError> {
         let (mut next, applied) = (self.log.start().index + 1, self.machine.applied().index);
         while next <= applied {
@@ -267,13 +289,14 @@ fn is_full(directory: &Path) -> bool {
     os::free_bytes(directory).is_ok_and(|free| free < START_BYTES)
 }
 
-/// Makes the log begin after `start`. It lacks that entry if the database came from a leader.
+/// Makes the log begin after `start`. The log is reset if it does not have that entry, which
+/// happens if the database came from a leader.
 fn begin_log(log: &mut Log, start: EntryId) -> Result<(), StartError> {
     if scan::holds(log, start) {
         return log.compact(start).map_err(start_error);
     }
     log::info!("the log restarts after entry {} to match the database", start.index);
-    // A database that came before the start may be of a term that this node has never seen.
+    // A database that was fetched before startup may be from a term that this node has never seen.
     if log.hard_state().term < start.term {
         let vote = log.hard_state().vote.clone();
         log.set_hard_state(&HardState { term: start.term, vote });

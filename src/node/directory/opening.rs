@@ -1,14 +1,19 @@
-//! Reads the log, and decides what becomes of a damaged one.
+//! Opens the Raft log at startup, and plans the repair of a damaged log.
 //!
-//! | the log's damage may have cost | with other voters | without |
+//! The outcome depends on what the damage may have destroyed, and on whether other voters can
+//! supply it. The *watermark* is a separate file that records how far the log has been synced, and
+//! an *archive* is a copy of the committed log at a backup target.
+//!
+//! | possibly lost | with other voters | as the sole voter |
 //! |---|---|---|
-//! | only entries that the checkpoint covers | goes on | goes on |
-//! | anything, after an orderly stop | goes on in doubt | goes on |
-//! | a vote, or records behind the watermark | goes on in doubt | goes on |
-//! | other entries after the checkpoint | goes on in doubt | takes them from an archive, or stops |
+//! | only entries that the checkpoint covers | continues | continues |
+//! | anything, after a clean shutdown | distrusts its log | continues |
+//! | a vote, or records after the watermark | distrusts its log | continues |
+//! | other entries after the checkpoint | distrusts its log | reads an archive, or stops |
 //!
-//! A node in doubt fetches what it lacks before it votes as usual; see `raft::doubt`. A sole
-//! voter never goes on with less than an archive is seen to have; see `archive_recovery`.
+//! A node that distrusts its log starts, but fetches the missing entries before it votes normally;
+//! see `raft::doubt`. A sole voter never continues with fewer entries than it has seen in an
+//! archive; see `archive_recovery`.
 
 use std::path::{Path, PathBuf};
 
@@ -25,15 +30,15 @@ use crate::storage::watermark::Watermark;
 use crate::storage::{Entry, Log, OpenError, Options, Recovered};
 use crate::util::advice::advice;
 
-/// What has yet to happen to the files of a log that was read.
+/// The pending changes to the files of a log that has been read.
 pub(super) struct LogRepair {
-    /// Where the new log waits, if the old one is damaged.
+    /// The temporary directory that holds the rebuilt log, if the old log is damaged.
     rebuilt: Option<ScratchFolder>,
     warning: Option<String>,
 }
 
 impl LogRepair {
-    /// Makes `log` the log in `folder`, which drops a torn end or the damaged segments.
+    /// Installs `log` in `log_dir`, which drops a torn tail or the damaged segments.
     pub(super) fn carry_out(self, mut log: Log, folder: &Path) -> Result<Log, StartError> {
         if let Some(warning) = &self.warning {
             log::warn!("{warning}");
@@ -46,7 +51,7 @@ impl LogRepair {
     }
 }
 
-/// The name under which the archives have this node's writes.
+/// Returns the name under which the archives store this node's writes.
 pub(super) fn timeline<'a>(
     own: &'a IdentityFile,
     members: Option<&'a Membership>,
@@ -54,11 +59,11 @@ pub(super) fn timeline<'a>(
     effective_members(own, members).map(Membership::timeline).or_else(|| own.cluster())
 }
 
-/// What a node knows when it opens its log.
+/// The inputs for opening the log.
 pub(super) struct LogOpener<'a> {
     pub(super) settings: &'a Settings,
     pub(super) identity: Option<&'a IdentityFile>,
-    /// The state of the database.
+    /// The applied state of the database.
     pub(super) standing: &'a Standing,
     pub(super) watermark: Watermark,
     pub(super) archives: Option<&'a dyn ArchiveSource>,
@@ -68,7 +73,7 @@ impl LogOpener<'_> {
     pub(super) fn open(&self) -> Result<(Log, LogRepair), StartError> {
         let (folder, standing) = (self.folder(), self.standing);
         salvage::finish(&folder).map_err(start_error)?;
-        // A database from the leader need not fit the log.
+        // A database that came from the leader need not match the log.
         let checkpoint = (!standing.begins_log).then_some(standing.applied.index);
         let failure = match Log::open_after(&folder, checkpoint) {
             Ok(Some((log, recovered))) if log.start().index <= standing.applied.index => {
@@ -86,7 +91,8 @@ impl LogOpener<'_> {
         }
     }
 
-    /// Compares a log that has opened with the archives, because its watermark may be behind.
+    /// Checks an intact log against the archives. The watermark may lag behind, so it cannot prove
+    /// that the end of the log is complete.
     fn check_end(
         &self,
         mut log: Log,
@@ -110,7 +116,8 @@ impl LogOpener<'_> {
         }
         let refill = self.refill(&mut log, members.as_ref(), LogTail::Intact)?;
         if let Some(last) = refill.lacking(&log) {
-            // The next start must not go on only because the target is away by then.
+            // Record the loss, so that the next start also fails even if the target is unreachable
+            // then.
             Watermark::record_loss(&self.folder(), last).map_err(start_error)?;
             let (folder, end) = (self.folder(), log.last().index);
             let loss = format!("the log in {} ends at entry {end}", folder.display());
@@ -122,7 +129,8 @@ impl LogOpener<'_> {
         Ok((log, repair))
     }
 
-    /// Replaces a damaged log with what was `found` of it, unless that would lose writes.
+    /// Plans to replace a damaged log with what was salvaged from it. Fails if that would lose
+    /// acknowledged writes.
     fn rebuild(
         &self,
         mut found: Salvage,
@@ -164,8 +172,8 @@ impl LogOpener<'_> {
         Ok((found.log, LogRepair { rebuilt: Some(scratch), warning: Some(warning) }))
     }
 
-    /// Whether the log had nothing beyond the database. What is left of it must agree, because an
-    /// older release may have run since that stop.
+    /// Whether the node shut down cleanly with no log entries beyond the database. The salvaged log
+    /// must confirm this, because an older release may have run since that shutdown.
     fn has_stopped_at_checkpoint(&self, found: &Salvage) -> bool {
         let applied = self.standing.applied;
         stopped::is_at(&self.settings.directory.join("db"), applied)
@@ -173,6 +181,7 @@ impl LogOpener<'_> {
             && found.known_end.is_none_or(|end| end <= applied.index)
     }
 
+    /// Appends later entries from the archives to `log`. Does nothing if there are no archives.
     fn refill(
         &self,
         log: &mut Log,
@@ -189,7 +198,8 @@ impl LogOpener<'_> {
             .map_err(start_error)
     }
 
-    /// The members of the log's last such entry, or those of the database if they are later.
+    /// Returns the membership in `logged`, the log's last membership entry, or the database's
+    /// membership if that entry is already applied.
     fn members(&self, logged: Option<&Entry>) -> Option<Membership> {
         let logged = logged.filter(|entry| entry.id.index > self.standing.applied.index);
         logged
@@ -206,7 +216,7 @@ impl LogOpener<'_> {
     }
 }
 
-/// The `members`, unless later ones were set by hand.
+/// Returns `members`, unless a manual recovery has forced a later membership.
 fn effective_members<'a>(
     own: &'a IdentityFile,
     members: Option<&'a Membership>,
@@ -214,7 +224,8 @@ fn effective_members<'a>(
     own.forced().filter(|forced| members.is_none_or(|it| it.since < forced.since)).or(members)
 }
 
-/// Whether another voter can have what this node has lost. `members` are the last that it knows.
+/// Whether there is another voter, which may have what this node has lost. `members` is the last
+/// membership that this node knows.
 pub(super) fn has_peers(
     settings: &Settings,
     own: &IdentityFile,
@@ -228,6 +239,7 @@ pub(super) fn has_peers(
         && members.configuration().voters().iter().any(|id| *id != own.node_id())
 }
 
+/// Builds the refusal to start after a loss of writes, with recovery instructions.
 fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> StartError {
     let directory = directory.display();
     let forget = advice!("quorlited forget {}", directory);

@@ -1,12 +1,14 @@
-//! Judges a data directory, and plans its start. Dropping the plan leaves all data as it was.
+//! Checks a data directory and plans the node's start. Dropping the plan leaves all data as it was.
 //!
-//! The order is lock, identity, database, log, so each part is checked against the earlier ones.
-//! Judging writes only what is missing or proved: the files of a new node, a healed page or
-//! checksum, and entries from an archive. It removes only temporary files and the reserve.
+//! Planning takes the lock and then reads the identity, the database and the log, so that each part
+//! is checked against the earlier ones. It writes only what is missing or verified: the files of a
+//! new node, a repaired page or checksum, and entries from an archive (the log at a backup target).
+//! It removes only temporary files and the reserve of disk space.
 //!
-//! A node goes on from its checkpoint, because the local past and the change events need the later
-//! entries applied again. That drops the rest of the WAL, so it must be possible to build it anew.
-//! Otherwise the node goes on from the WAL.
+//! A node normally resumes from its last checkpoint and applies the later entries again, because
+//! that rebuilds the undo log and the change data capture events. Doing so discards the rest of
+//! SQLite's WAL, which is safe only if the Raft log can reproduce it. Otherwise the node resumes
+//! from the state in the WAL.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,31 +36,33 @@ use crate::storage::watermark::{StoredWatermark, Watermark};
 use crate::storage::{Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
 
-/// A data directory as it will be after [`super::DataDirectory::carry_out`], which has the same
-/// fields.
+/// A data directory as it will be after [`super::DataDirectory::carry_out`]. Most fields are
+/// documented on `DataDirectory`.
 pub(in crate::node) struct StartPlan {
     pub(in crate::node) identity: IdentityFile,
     pub(super) stored: StoredState,
     pub(super) reserve: Reserve,
+    /// How far the log had been synced and applied, as recorded in a separate file.
     pub(super) watermark: Watermark,
     pub(super) skipped: BTreeSet<Index>,
     pub(super) owes_members: bool,
     pub(super) keeps_voters: bool,
-    /// The members that this start sets by hand.
+    /// The memberships that this start forces through a manual recovery.
     pub(super) forced: Vec<(Membership, ForcedBy)>,
-    /// The end of the log may have been acknowledged before it was garbled.
+    /// Whether the end of the log is corrupt and may have been acknowledged to other voters.
     has_lost_end: bool,
-    /// It is last, so that the scratch folders go before it.
+    /// Declared last, so that the temporary directories are removed before the lock is released.
     pub(super) lock: DirectoryLock,
 }
 
+/// The kind of manual recovery that has forced a membership.
 #[derive(Clone, Copy)]
 pub(in crate::node) enum ForcedBy {
     PeersFile,
     Takeover,
 }
 
-/// A database, and a log that goes on from it.
+/// A database, and a log that continues from it.
 pub(super) struct StoredState {
     pub(super) database: DatabasePlan,
     pub(super) log: Log,
@@ -67,7 +71,8 @@ pub(super) struct StoredState {
 }
 
 impl StartPlan {
-    /// Creates the directory if needed. A sole voter takes from `archives` what it has lost.
+    /// Plans the start, and creates the directory if needed. A sole voter recovers lost data from
+    /// `archives`.
     pub(in crate::node) fn new(
         settings: &Settings,
         archives: Option<&dyn ArchiveSource>,
@@ -82,7 +87,8 @@ impl StartPlan {
         let has_log = Log::is_in(&folder).map_err(start_error)?;
         let identity = IdentityFile::open(directory, has_log).map_err(start_error)?;
         identity.as_ref().map_or(Ok(()), |own| check_name(settings, &own.id))?;
-        // The log is created before the identity and the database, so they show if it is lost.
+        // The log is created before the identity and the database, so if either exists without a
+        // log, the log has been lost.
         if !has_log && identity.is_none() && !fs::is_present(&directory.join("db").join(mark::NAME))
         {
             Log::open(&folder, Options::default()).map_err(start_error)?;
@@ -119,6 +125,7 @@ impl StartPlan {
         self.stored.content.memberships.last().map(|(_, membership)| membership)
     }
 
+    /// Returns the applied state of the database.
     pub(in crate::node) fn standing(&self) -> &Standing {
         self.stored.database.standing()
     }
@@ -142,14 +149,15 @@ impl StartPlan {
         forced.fold(self.stored.log.hard_state().term.max(self.last().term), Term::max)
     }
 
-    /// Members that are set by hand end a doubt, because they begin a new term.
+    /// Whether the node may have lost log entries or its vote. A forced membership clears this,
+    /// because it begins a new term.
     pub(in crate::node) fn is_in_doubt(&self) -> bool {
         let hard_state = self.stored.log.hard_state();
         (self.has_lost_end || hard_state.is_in_doubt())
             && self.forced.iter().all(|(members, _)| members.since <= hard_state.term)
     }
 
-    /// Sets the members by hand.
+    /// Adds a membership from a manual recovery to the plan.
     pub(in crate::node) fn force(&mut self, forced: Membership, means: ForcedBy) {
         self.drop_superseded(&forced);
         self.forced.push((forced, means));
@@ -158,7 +166,7 @@ impl StartPlan {
     /// Drops the memberships that predate a manual recovery.
     fn drop_superseded(&mut self, forced: &Membership) {
         let StoredState { log, content, .. } = &mut self.stored;
-        // The entry that created the first membership is unknown.
+        // The first membership is listed at `start`, and the entry that created it is unknown.
         let start = content.start.index;
         let is_later =
             |index| index > start && log.term_at(index).is_some_and(|term| term >= forced.since);
@@ -199,6 +207,7 @@ impl StartPlan {
         Ok(())
     }
 
+    /// Checks that a non-empty log has a membership, and that it is of the identity file's cluster.
     fn check_members(&mut self) -> Result<(), StartError> {
         let Some(membership) = self.membership() else {
             if self.last() == EntryId::default() {
@@ -210,20 +219,20 @@ impl StartPlan {
         };
         let own = membership.members.get(&self.identity.id);
         if own.is_some_and(|own| own.incarnation != self.identity.incarnation) {
-            // Another directory took over this id. This node no longer votes; its peers will tell
-            // it.
+            // Another data directory has taken over this id. This node no longer votes, which it
+            // will learn from its peers.
             log::warn!("node {} has another data directory by now", self.identity.id);
         }
         if self.identity.cluster().is_none() {
             return Ok(());
         }
-        // For a node that is bound already, this only compares.
+        // The identity already names a cluster, so `bind` only compares and writes nothing.
         let cluster = membership.cluster.clone();
         self.identity.bind(&cluster).map_err(start_error)
     }
 }
 
-/// What a node knows when it opens its database and its log.
+/// Chooses whether the node resumes from its checkpoint or from the state in the WAL.
 struct StateChooser<'a> {
     settings: &'a Settings,
     identity: Option<&'a IdentityFile>,
@@ -257,6 +266,7 @@ impl StateChooser<'_> {
         Ok(stored)
     }
 
+    /// Plans a start from the database state `examined`, and checks that the log continues from it.
     fn judge(&self, examined: Result<Marked, RecoveryError>) -> Result<StoredState, StartError> {
         let Self { settings, identity, watermark, archives } = *self;
         let database = DatabasePlan::new(examined, settings, identity, archives)?;
@@ -282,7 +292,8 @@ impl StateChooser<'_> {
 }
 
 impl StoredState {
-    /// Whether the log and its bodies have all entries up to that state.
+    /// Whether the log has all entries up to `state`, and their detached bodies (payloads stored
+    /// outside the log) are intact.
     fn leads_to(&self, state: &WalState, directory: &Path) -> bool {
         let end = state.standing().applied;
         let needed = self.database.standing().applied.index + 1..=end.index;
@@ -304,7 +315,7 @@ fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
     Ok(reserve)
 }
 
-/// Reads the membership from the database's mark. It can serve as the membership at the log's
+/// Reads the membership from the checkpoint record. It can serve as the membership at the log's
 /// start, because applied entries are committed and no earlier membership can return.
 fn membership_of_mark(standing: &Standing) -> Result<Option<Membership>, StartError> {
     let text = &standing.membership;

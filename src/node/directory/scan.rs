@@ -1,4 +1,8 @@
-//! Reads the whole log at startup, for its terms, memberships and detached bodies.
+//! Reads the whole Raft log at startup, to collect its terms, memberships and detached bodies.
+//!
+//! A detached body is a large payload that is stored outside the log, and that its entry refers to
+//! by SHA-256. The scan also decides where the log must begin, because an entry whose body is gone
+//! cannot be sent to a follower.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,19 +21,22 @@ use crate::storage::{Entry, Log};
 pub(super) struct LogContent {
     /// The entry after which the log is to begin.
     pub(super) start: EntryId,
+    /// The term of each entry after `start`.
     pub(super) terms: Vec<Term>,
-    /// The id in each no-op.
+    /// The leadership id (a random id for one leader's time in office) in each no-op entry.
     noops: BTreeMap<Index, LeadershipId>,
     pub(super) memberships: Vec<(Index, Membership)>,
+    /// The SHA-256 of each detached body, with the index of its entry.
     pub(super) bodies: Vec<(Index, String)>,
     /// Entries whose body replaces the database.
     loads: Vec<Index>,
-    /// The last stamp.
+    /// The timestamp of the last command, in Unix milliseconds.
     pub(super) clock: i64,
 }
 
-/// Scans the part of the log that is to stay. Applied entries whose body is gone from `folder`
-/// cannot be replicated, so that part begins after them. Nothing stays of a log that lacks `applied`.
+/// Scans the part of the log that will be kept. Applied entries whose body is gone from
+/// `bodies_dir` cannot be replicated, so that part begins after them. Nothing is kept of a log that
+/// does not contain `applied`.
 pub(super) fn scan(log: &Log, folder: &Path, applied: EntryId) -> Result<LogContent, StartError> {
     if !holds(log, applied) {
         return Ok(LogContent { start: applied, ..LogContent::default() });
@@ -44,6 +51,7 @@ pub(super) fn scan(log: &Log, folder: &Path, applied: EntryId) -> Result<LogCont
     Ok(content)
 }
 
+/// Whether `log` has an entry with this index and term, or begins right after it.
 pub(super) fn holds(log: &Log, entry: EntryId) -> bool {
     log.term_at(entry.index) == Some(entry.term)
 }
@@ -67,7 +75,8 @@ impl LogContent {
         EntryId { term, index: self.start.index + self.terms.len() as u64 }
     }
 
-    /// The leaderships of this log, and the earlier ones that the database has recorded.
+    /// Returns the leaderships in this log, preceded by the earlier ones that the database has
+    /// recorded.
     pub(super) fn history(&self, database: &Standing) -> History {
         let leadership_at = |index| self.noops.get(&index).copied().unwrap_or(NO_ID);
         let entries = self.terms.iter().copied().zip((self.start.index + 1..).map(leadership_at));

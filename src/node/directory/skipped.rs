@@ -1,16 +1,17 @@
 //! `raft/skip.json` lets an operator skip entries that no node can apply.
 //!
-//! A log from release 0.1.0 may hold a statement that needs more memory than any node has. It
-//! is committed, so every node retries it forever and applies nothing after it. To skip it, the
-//! operator stops all nodes, puts the same file in each data directory, and starts them:
+//! A log from release 0.1.0 may hold a statement that needs more memory than any node has. The
+//! entry is committed, so every node retries it forever and applies nothing after it. To skip it,
+//! the operator stops all nodes, puts the same list of entry indexes in each data directory, and
+//! starts them:
 //!
 //! ```json
 //! [21]
 //! ```
 //!
-//! The file stays, because every start replays the entry until a checkpoint covers it. A node that
-//! has applied the entry must not get the file. A node without the file diverges from the others,
-//! which `GET /db/digest` shows.
+//! The file is not removed, because every start replays the entry until a checkpoint covers it. A
+//! node that has applied the entry must not get the file. A node without the file diverges from the
+//! others, which `GET /db/digest` shows.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +27,7 @@ pub(in crate::node) const NAME: &str = "skip.json";
 /// The error returned to a caller that waits for a skipped entry.
 pub(in crate::node) const SKIPPED: &str = "it was passed over by hand (raft/skip.json)";
 
-/// Why the node cannot tell which entries to skip.
+/// An error from reading `skip.json`.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum SkipFileError {
     #[error(transparent)]

@@ -38,7 +38,7 @@ fn opened(directory: &Path) -> Result<DataDirectory, String> {
     DataDirectory::open(&settings(directory)).map_err(|error| error.to_string())
 }
 
-/// A directory with a cluster of one.
+/// Creates a data directory with a single-node cluster.
 fn begun() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut directory = opened(folder.path()).unwrap();

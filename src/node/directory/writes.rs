@@ -1,8 +1,9 @@
-//! Tells the entries that may change data from the others.
+//! Distinguishes the log entries that may change the database from those that cannot.
 
 use crate::command::{Command, Pages, Work};
 
-/// Whether the command with this encoded `body` may change the database.
+/// Whether the command with this encoded `body` may change the database. True if it cannot be
+/// decoded.
 pub(crate) fn may_write(body: &[u8]) -> bool {
     !matches!(
         Command::decode(body).map(|command| command.work),

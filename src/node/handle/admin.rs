@@ -1,4 +1,6 @@
-//! Passes an operator's commands to the consensus thread: membership, leadership and SQL time.
+//! The `Handle` methods for an operator's commands: membership changes, leadership transfers and
+//! resetting the time that SQL sees. Most of them send an event to the consensus thread and wait
+//! for its reply.
 
 use std::sync::Arc;
 
@@ -22,12 +24,13 @@ impl Handle {
         self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: true })
     }
 
-    /// This node's id with its incarnation.
+    /// Returns this node's Raft id: its node id plus its incarnation, which identifies its data
+    /// directory.
     pub(crate) fn raft_id(&self) -> String {
         self.inner.monitor.join_state.own().node_id()
     }
 
-    /// The same for all members.
+    /// Returns the Raft ids of all members.
     pub(crate) fn raft_ids(&self) -> Vec<String> {
         self.cluster().members.values().map(Member::node_id).collect()
     }
@@ -48,12 +51,13 @@ impl Handle {
         self.ask_member(|reply| ConsensusEvent::StepDown { to, reply })
     }
 
-    /// Like [`Self::step_down`]. A statement that occupies the writer now, and still runs when the
-    /// leadership ends, is killed instead of being repeated on the next leader.
+    /// Like [`Self::step_down`], but a statement that is blocking the writer thread now, and is
+    /// still running when the leadership ends, is killed instead of being retried on the next
+    /// leader.
     pub(crate) fn step_down_on_request(&self, target: Option<&str>) -> Result<(), MemberError> {
         let shared = &self.inner.shared;
         let blocker = shared.running.blocker().map(|blocker| blocker.work);
-        // A queued write is already acknowledged, so it must reach the next leader.
+        // Never kill a queued write. It is already acknowledged, so it must reach the next leader.
         let id = blocker.filter(|work| work.facts().detail != QUEUED).map(|work| work.id);
         let earlier = std::mem::replace(&mut *shared.blocker_at_stepdown.edit(), id);
         let result = self.step_down(target);
@@ -77,7 +81,7 @@ impl Handle {
         self.change(ChangeRequest::Assign { id: id.to_owned(), is_voter })
     }
 
-    /// Sets `-raft-priority`. Only the first call counts.
+    /// Sets `-raft-priority`. Only the first call has an effect.
     pub(crate) fn set_priority(&self, priority: u32) {
         self.inner.shared.set_priority(priority);
     }
@@ -86,13 +90,14 @@ impl Handle {
         self.inner.shared.priority()
     }
 
-    /// Waits while an orderly change of the leader is under way. That takes milliseconds, and a few
-    /// election timeouts at most.
+    /// Waits while a planned leadership transfer is in progress. That usually takes milliseconds,
+    /// and a few election timeouts at most.
     pub(crate) fn await_hand_over(&self) {
         drop(self.inner.shared.request_gate.enter());
     }
 
-    /// Like [`Self::await_hand_over`]. The next hand-over then waits for the result to be dropped.
+    /// Like [`Self::await_leader_transfer`], but also returns a guard. The next leadership transfer
+    /// waits until the guard is dropped.
     pub(crate) fn admit(&self) -> Arc<Admission> {
         self.inner.shared.request_gate.admit()
     }

@@ -1,7 +1,13 @@
-//! Streams backups from snapshots that the writer pins.
+//! Streams hot backups of the database.
 //!
-//! Pinning takes the writer less than a millisecond. The rest runs on the caller's thread or on the
-//! backup's own threads. A shared registry of pins limits the cost of slow downloads.
+//! A backup reads from a pinned snapshot: a read transaction that the writer thread opens between
+//! two entries, so that it corresponds to an exact log position. Pinning takes the writer less than
+//! a millisecond. The rest runs on the caller's thread or on the backup's own threads. A shared
+//! registry of pins limits the cost of slow downloads.
+//!
+//! Each backup has a tag, which consists of a content tag (the cluster name and the last entry that
+//! changed data) and the format. Equal tags mean equal content. If the tag is *strong*, the bytes
+//! are equal too, so that an interrupted download can be resumed.
 
 use std::io;
 use std::path::PathBuf;
@@ -30,16 +36,18 @@ use crate::util::streams::ReaderWithPermit;
 /// Disk space kept free for the log while a vacuumed copy is made.
 pub(in crate::node) const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// The chunk, the page cache and the response buffer of a backup.
+/// Memory for a backup's chunk, page cache and response buffer.
 const BUFFER_BYTES: u64 = 640 << 10;
 
-/// Ends a tag while the nodes have not compared their pages. Each has run the SQL itself.
+/// The suffix of a tag while the nodes have not compared their pages. Their bytes may differ,
+/// because each node has run the SQL itself.
 const UNCOMPARED: &str = "-uncompared";
 
-/// Ends the tag of a compressed backup. Its bytes may depend on the release and the processor.
+/// The suffix of the tag of a compressed backup, whose bytes may depend on the release and the
+/// processor.
 const COMPRESSED: &str = "-gzip";
 
-/// Why no snapshot was pinned.
+/// The reason why a snapshot could not be pinned.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum PinError {
     /// The database is too damaged to open.
@@ -58,7 +66,8 @@ impl From<PinError> for BackupError {
     }
 }
 
-/// An earlier state of the database, of which a backup can be made as of the live one.
+/// A database file that holds a historical state, which can be backed up in the same way as the
+/// live database.
 pub(crate) struct EarlierState {
     pub(crate) path: PathBuf,
     pub(crate) entry: u64,
@@ -73,7 +82,7 @@ struct BackupSource {
     tag: String,
 }
 
-/// The backups that run.
+/// Tracks the running backups.
 pub(in crate::node) struct BackupTracker {
     pins: Pins,
     running: Arc<AtomicUsize>,
@@ -116,7 +125,7 @@ impl Handle {
         self.backup_of(None, format, compress)
     }
 
-    /// Like [`Self::backup`], of the `earlier` state if there is one.
+    /// Like [`Self::backup`], but backs up the `earlier` state if one is given.
     pub(crate) fn backup_of(
         &self,
         earlier: Option<&EarlierState>,
@@ -126,11 +135,11 @@ impl Handle {
         start(self, earlier, format, compress).map(|(backup, _)| backup)
     }
 
-    /// Like [`Self::backup`], but the source begins at byte `offset` of the database file. The
-    /// length is that of the whole file.
+    /// Like [`Self::backup`], but the stream begins at byte `offset` of the database file. The
+    /// reported length is that of the whole file.
     ///
-    /// Returns `None` until the nodes have compared their pages. Nodes that each ran the SQL of an
-    /// entry can have different bytes under one tag.
+    /// Returns `None` until the nodes have compared their pages, because nodes that each ran the
+    /// SQL of an entry can have different bytes under the same tag.
     pub fn backup_from(
         &self,
         journal: Journal,
@@ -139,7 +148,7 @@ impl Handle {
         self.backup_rest_of(None, journal, offset)
     }
 
-    /// Like [`Self::backup_from`], of the `earlier` state if there is one.
+    /// Like [`Self::backup_from`], but backs up the `earlier` state if one is given.
     pub(crate) fn backup_rest_of(
         &self,
         earlier: Option<&EarlierState>,
@@ -165,7 +174,7 @@ impl Handle {
         self.backup_head_of(None, format, compress)
     }
 
-    /// Like [`Self::backup_head`], of the `earlier` state if there is one.
+    /// Like [`Self::backup_head`], but describes the `earlier` state if one is given.
     pub(crate) fn backup_head_of(
         &self,
         earlier: Option<&EarlierState>,
@@ -184,29 +193,31 @@ impl Handle {
         Ok(content(self, snapshot))
     }
 
-    /// The tag that a backup taken now would have.
+    /// Returns the content tag that a backup taken now would have.
     pub fn content_tag(&self) -> String {
-        // A pin would write to disk, because readers record their position in the WAL index.
+        // Avoid pinning a snapshot, which would write to disk because readers record their position
+        // in the WAL index.
         let disk = self.inner.shared.writer.disk();
         content_tag(self, disk.changed, disk.changed_seed)
     }
 }
 
-/// Fails if the data is damaged or absent, because its backup could be mistaken for a good one.
+/// Fails if the data is damaged or absent, because a backup of it could be mistaken for a good one.
 fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
     node.awaited_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
     node.await_rebuild(Duration::MAX);
     node.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
 }
 
-/// Pins a snapshot and starts streaming a backup of it. Also returns its chain.
+/// Pins a snapshot and starts streaming a backup of it. Also returns the snapshot's chain checksum,
+/// which identifies its pages.
 pub(super) fn start(
     node: &Handle,
     earlier: Option<&EarlierState>,
     format: &Format,
     compress: bool,
 ) -> Result<(Backup, Option<u64>), BackupError> {
-    // A dump has a job of its own, which includes the buffers.
+    // A dump reserves its own memory, which includes the buffers.
     let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
     let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
     let BackupSource { snapshot, tag } = source(node, earlier, format, compress)?;
@@ -253,7 +264,8 @@ fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
     }
 }
 
-/// Limits concurrent backups. Each needs threads and about 0.5 MB, and slows the others.
+/// Acquires a permit for one backup and reserves `bytes` of memory. Concurrent backups are limited
+/// because each needs threads and about 0.5 MB, and slows the others.
 pub(super) fn slot(node: &HandleInner, bytes: u64) -> Result<BackupSlot, BackupError> {
     let mut slot = BackupSlot { running: Arc::clone(&node.backups.running), memory: None };
     let max = node.monitor.settings.backups_max;
@@ -304,7 +316,8 @@ fn tag(content: &str, format: &Format, compress: bool) -> String {
         }
     };
     let packed = if compress { COMPRESSED } else { "" };
-    // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
+    // Include SQLite's version, because it is stored in the file header and affects the output of a
+    // vacuum or a dump.
     format!("{content}-{form}.{}{packed}", connection::sqlite_version())
 }
 
@@ -317,7 +330,7 @@ pub(in crate::node) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, Pin
     pin_by(&node.readers, &node.orders, |connection, reply| WriterOrder::Pin { connection, reply })
 }
 
-/// Opens a connection and asks the writer to begin a read transaction on it.
+/// Opens a connection and has the writer thread begin a read transaction on it.
 pub(in crate::node) fn pin_by<T>(
     readers: &Readers,
     writer: &Sender<WriterOrder>,

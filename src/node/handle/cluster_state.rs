@@ -1,7 +1,9 @@
-//! Reads and changes the cluster state.
+//! Reads and changes the cluster state: the replicated map of users, backup targets, named settings
+//! and locks.
 //!
-//! The caller edits a copy. The writer proposes the difference unless a setting has changed
-//! meanwhile, and then the caller edits again.
+//! Changes use optimistic concurrency control. The caller's closure edits a copy of the state, and
+//! the writer thread proposes the difference only if no setting has changed in the meantime.
+//! Otherwise the closure runs again on the new state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +20,14 @@ use crate::settings::{
 /// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A leader with a full disk keeps offering its place, for one election timeout each time.
+/// Interval between retries during a leadership transfer. A leader with a full disk keeps offering
+/// the leadership to other voters, for one election timeout each time.
 const HANDOVER_POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// Why the cluster state was not changed, or may not have been.
+/// The reason why a change of the cluster state failed, or has an unknown outcome.
 #[derive(Debug)]
 pub(crate) enum StateError<E> {
-    /// The edit's own refusal.
+    /// The `edit` closure returned this error.
     Refused(E),
     /// These members may run an older release.
     NotUpgraded(Vec<String>),
@@ -44,9 +47,12 @@ impl Handle {
         self.inner.shared.writer.setting_values.get()
     }
 
-    /// Changes the state on the leader, and returns once that is committed and applied here. `edit`
-    /// may run several times. If it refuses or changes nothing, it has seen the current settings.
-    /// The log names the `author` with each changed setting.
+    /// Changes the state on the leader, and returns once the change is committed and applied on
+    /// this node.
+    ///
+    /// `edit` may run several times. If it fails or changes nothing, its result is returned only
+    /// after confirming that it saw the current settings. Each changed setting is logged with
+    /// `author`.
     pub(crate) fn change_cluster_state<T, E>(
         &self,
         author: &str,
@@ -81,7 +87,7 @@ impl Handle {
         }
     }
 
-    /// Begins the state unless it has begun. No older release can be a member afterwards.
+    /// Creates the cluster state unless it exists. No older release can be a member afterwards.
     pub(crate) fn begin_cluster_state<E>(
         &self,
         options: &WriteOptions,
@@ -102,21 +108,22 @@ impl Handle {
         self.inner.shared.consensus.with_raft(|view| view.membership.not_upgraded(own))
     }
 
-    /// Whether this node has joined a cluster with settings, and has not received them yet. It may
-    /// have some of the data already, without the users that protect it.
+    /// Whether this node has joined a cluster that has settings, and has not received them yet. The
+    /// node may already have some of the data, but not the users that protect it.
     pub(crate) fn awaits_settings(&self) -> bool {
         !self.inner.shared.is_caught_up()
             && self.cluster_state().get().settings_version()
                 < self.inner.monitor.join_state.identity().settings_at_join()
     }
 
+    /// Whether `state` has the latest committed settings. Confirms the leadership with a majority.
     fn is_current(&self, state: &ClusterState) -> Result<bool, ProposeError> {
         self.confirm_lead(WAIT_MAX).map_err(|_| ProposeError::NotLeader)?;
         self.wait_applied(WAIT_MAX).map_err(ProposeError::NotReady)?;
         Ok(state.settings_version() == self.cluster_state().get().settings_version())
     }
 
-    /// Returns false if another change came first.
+    /// Proposes `change` and waits for the outcome. Returns false if another change came first.
     fn propose_change<E>(
         &self,
         change: StateChange,

@@ -1,8 +1,9 @@
 //! Computes a digest of the database, with which nodes compare their data.
 //!
-//! The digest is the SHA-256 of an SQL dump of a pinned snapshot, and needs as much memory as a
-//! dump. It covers every row, name and setting. It does not depend on page layout, free pages
-//! or checkpoints, which may differ between nodes. It does depend on [`dump::TEXT_VERSION`].
+//! The digest is the SHA-256 of an SQL dump of a pinned snapshot (a read transaction at a known log
+//! entry), and needs as much memory as a dump. It covers every row, name and setting. It does not
+//! depend on page layout, free pages or checkpoints, which may differ between nodes, but it does
+//! depend on [`dump::TEXT_VERSION`].
 
 use std::io::{self, Read as _};
 use std::time::{Duration, Instant};

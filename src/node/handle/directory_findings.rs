@@ -1,7 +1,9 @@
-//! Looks for faults of the data directory that a running node would notice too late.
+//! Checks the data directory for problems that a running node would otherwise notice too late: a
+//! read-only disk, too few free inodes, and deleted files.
 //!
-//! An idle node writes nothing, and a busy one writes to files that are open already. These checks
-//! write nothing either.
+//! Normal operation does not reveal these, because an idle node writes nothing and a busy node
+//! writes to files that are already open. Each problem becomes a `Finding`, a message for the
+//! operator with a suggested fix. The checks themselves write nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,22 +17,26 @@ use crate::findings::{Finding, FindingKind};
 use crate::os::fs::{self, File};
 use crate::util::advice::{absolute, advice};
 
-/// A checkpoint, a backup and a load each make a few files. This leaves time to act.
+/// A checkpoint, a backup and a load each create a few files, so this threshold leaves the operator
+/// time to act.
 const FREE_INODES_MIN: u64 = 100;
 
 impl Handle {
     pub(crate) fn directory_findings(&self) -> Vec<Finding> {
-        // The files of a replaced directory would look deleted.
+        // Check first that the directory was not replaced, because its files would then look
+        // deleted.
         fs::confirm_directory(self.folder());
         let all = [read_only(self.folder()), few_inodes(self.folder()), self.deleted_file()];
         all.into_iter().flatten().collect()
     }
 
+    /// Reports a database file, WAL or log segment that was deleted while the node is using it.
     fn deleted_file(&self) -> Option<Finding> {
         let (database, handles) = (self.inner.readers.path(), deleted_open_files());
         let mut deleted = vec![database.clone(), wal::path_of(&database)];
         deleted.retain(|path| handle_of(path, &handles).is_some());
-        // A load removes the old files after it has written the mark, and before the readers move.
+        // A load removes the old files after it has written the checkpoint record (`Mark`), but
+        // before the readers switch to the new file. That is not a fault.
         let folder = database.parent()?;
         if !deleted.is_empty() && Mark::read(folder).is_ok_and(|it| it.path(folder) != database) {
             deleted.clear();
@@ -38,7 +44,8 @@ impl Handle {
         deleted.extend(self.inner.log.deleted_segment());
         let fix = match &deleted[..] {
             [] => return None,
-            // No checkpoint ends without the file, so the log has all that the copy lacks.
+            // No checkpoint completes without the database file, so the log still has everything
+            // that is missing from the saved copy.
             [only] if *only == database => &format!(
                 "save the file BEFORE the node stops. Then stop the node, move the copy to that \
                  path, and start it. To save it in another place, on that box: {}",
@@ -58,8 +65,11 @@ impl Handle {
     }
 }
 
-/// The former path of each deleted file that this process has open, and a path that still reads it.
-/// SQLite hides its handles, and a new connection makes a new file in place of a deleted WAL.
+/// Lists the deleted files that this process has open, as pairs of the former path and a path under
+/// `/proc` that can still read the file.
+///
+/// This uses `/proc` because SQLite does not expose its file handles, and a new connection would
+/// create a new file in place of a deleted WAL.
 fn deleted_open_files() -> Vec<(PathBuf, PathBuf)> {
     let handles = fs::canonicalize("/proc/self/fd").and_then(fs::read_dir);
     let deleted = handles.into_iter().flatten().flatten().filter_map(|handle| {
@@ -69,6 +79,7 @@ fn deleted_open_files() -> Vec<(PathBuf, PathBuf)> {
     deleted.collect()
 }
 
+/// Returns the `/proc` path of the deleted file `path`, if it is among `handles`.
 fn handle_of<'a>(path: &Path, handles: &'a [(PathBuf, PathBuf)]) -> Option<&'a PathBuf> {
     let real = path.ancestors().skip(1).find_map(|folder| {
         Some(fs::canonicalize(folder).ok()?.join(path.strip_prefix(folder).ok()?))
@@ -80,7 +91,7 @@ fn read_only(folder: &Path) -> Option<Finding> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
     let denied =
         fs::on_path(folder, || access(folder, Access::WRITE_OK)).err().map(io::Error::from);
-    // After an error, ext4 may refuse writes although its mount still counts as writable.
+    // After an error, ext4 may refuse writes although the mount still appears writable.
     let error = denied.or_else(|| {
         let opened = File::options().write(true).open(folder.join("identity"));
         opened.err().filter(|error| error.kind() != PermissionDenied)

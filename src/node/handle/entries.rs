@@ -1,4 +1,11 @@
-//! Gives the applied part of the log to the archive, the history and CDC.
+//! Gives read access to the applied part of the Raft log.
+//!
+//! The callers are the archive (the copy of the log that is stored with the backups, for
+//! point-in-time recovery), the history of writes that `quorlite history` prints, and change data
+//! capture (CDC). The history continues in the undo log where the Raft log has been compacted.
+//!
+//! A load replaces the database and removes the earlier entries from the log. `node::unarchived`
+//! keeps those that an archive still needs, and the methods here read them from there.
 
 use std::sync::Arc;
 
@@ -19,13 +26,16 @@ use crate::storage::{Entry, ReadError};
 /// A page of the history ends after this many entries or statements, which bounds its memory.
 const HISTORY_PAGE: usize = 100;
 
-/// Bounds the time of a count. Beyond some thousand writes, their number changes no decision.
+/// Limit on the pages of history that one count or search reads, which bounds its time. Beyond a
+/// few thousand writes, the exact number affects no decision.
 const COUNTED_PAGES_MAX: usize = 100;
 
 impl Handle {
-    /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
-    /// later if the node no longer has that entry. Empty if it has none. A change of users,
-    /// settings or locks comes as an empty read, because it may hold secrets.
+    /// Returns consecutive applied entries with a total size of about `bytes_max`. They begin at
+    /// `from`, or later if the node no longer has that entry. The list is empty if there are none.
+    ///
+    /// A change of users, settings or locks is replaced by an empty read, because it may hold
+    /// secrets.
     pub fn applied_entries(&self, mut from: Index, bytes_max: usize) -> Result<Vec<Entry>, String> {
         let applied = self.inner.shared.writer.applied();
         let mut entries = loop {
@@ -50,7 +60,8 @@ impl Handle {
         Ok(entries)
     }
 
-    /// Opens the detached body of an entry, if the node still has it.
+    /// Opens the detached body of an entry (a large payload that is stored outside the log), if the
+    /// node still has it.
     pub fn open_body(&self, sha256: &str) -> Option<UnwatchedFile> {
         self.body_file(sha256)?.into_unwatched().ok()
     }
@@ -66,17 +77,19 @@ impl Handle {
         self.inner.shared.unarchived.set_archived(archived);
     }
 
-    /// Takes over the entries that a load had cut off the log before the start, or drops them.
+    /// At startup, recovers the unarchived entries that a load had removed from the log in an
+    /// earlier run, or drops them. `archives` is the number of archives that need the log.
     pub(crate) fn recover_unarchived(&self, archives: usize) {
         self.inner.shared.unarchived.recover(&self.inner.loads.body_refs.bodies, archives);
     }
 
-    /// Says how many archives need the log from now on.
+    /// Sets the number of archives that need the log from now on.
     pub(crate) fn change_archives(&self, archives: usize) {
         self.inner.shared.unarchived.change_archives(archives);
     }
 
-    /// Whether an archive that ends at `archived` lacks entries that a load has cut off the log.
+    /// Whether an archive that ends at `archived` is missing entries that a load has removed from
+    /// the log.
     pub(crate) fn has_load_after(&self, archived: Index) -> bool {
         self.inner.shared.unarchived.last_saved().is_some_and(|last| last > archived)
     }
@@ -86,7 +99,8 @@ impl Handle {
         self.inner.shared.writer.outbox.get()
     }
 
-    /// Returns a test of whether the node captures changes. It does not keep the node alive.
+    /// Returns a closure that tests whether the node captures changes. The closure does not keep
+    /// the node alive.
     pub(crate) fn capture_probe(&self) -> impl Fn() -> bool + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.inner.shared);
         move || shared.upgrade().is_some_and(|it| it.writer.outbox.get().is_some())
@@ -97,18 +111,21 @@ impl Handle {
         self.inner.shared.consensus.with_raft(|view| view.term)
     }
 
-    /// The last applied entry, and the lineage of the database after it.
+    /// Returns the last applied index, and the lineage of the database (the terms and loads that
+    /// produced it) after that entry.
     pub(crate) fn lineage(&self) -> (Index, Lineage) {
         let disk = self.inner.shared.writer.disk();
         (disk.applied.index, Lineage::split(&disk.membership).0.up_to(disk.changed))
     }
 
-    /// Takes the database as a recent load left it, if the node has pinned one for this archive.
+    /// Returns the snapshot of the database just after a recent load, if the node has pinned one
+    /// for this archive. Each archive can take it once.
     pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
         Some(backups::content(self, self.inner.shared.unarchived.take_loaded(archive)?))
     }
 
-    /// The last applied entry, and the writes from the last load up to it.
+    /// Returns the last applied index, and a summary of the writes between the last load and that
+    /// entry.
     pub(crate) fn writes_since_load(&self) -> (Index, LaterWrites) {
         let applied = self.inner.shared.writer.applied();
         let (mut last, mut writes) = (applied, LaterWrites::default());
@@ -123,7 +140,8 @@ impl Handle {
         (applied, writes)
     }
 
-    /// The present sources, if the state after `entry` is known to have had them too.
+    /// Returns the sources in the current lineage (what the database was loaded from), if the state
+    /// after `entry` is known to have had the same sources.
     pub(crate) fn sources_at(&self, entry: Index) -> Option<Lineage> {
         let (mut last, lineage) = self.lineage();
         let sources = Lineage { ancestors: lineage.sources().collect(), ..Lineage::default() };
@@ -143,19 +161,19 @@ impl Handle {
         None
     }
 
-    /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
-    /// whether the log or the local past may still have it.
+    /// Lists changes from entry `last` backwards. Also returns the index at which to continue, and
+    /// whether the Raft log or the undo log may still have that entry.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
         let (changes, next, has_more) = self.history_page(last)?;
         Ok((changes.iter().map(|it| json!(it)).collect(), next, has_more))
     }
 
-    /// The statements that [`Self::history`] describes.
+    /// Like [`Self::history`], but returns the changes as structs instead of JSON.
     pub(crate) fn history_page(&self, last: Index) -> Result<HistoryPage, String> {
         self.history_page_of(last, Listing::Writes)
     }
 
-    /// Like [`Self::history_page`], with a choice of the requests.
+    /// Like [`Self::history_page`], but `listing` selects which requests are included.
     pub(crate) fn history_page_of(
         &self,
         last: Index,

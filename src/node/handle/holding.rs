@@ -1,4 +1,5 @@
-//! Lets other writes wait for the script of a revert.
+//! Lets a revert hold back other writes, so that the database does not change until the revert's
+//! SQL script has run. The writer thread enforces the hold.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use crate::os;
 const BUSY: &str = "nothing was written: an earlier write has not ended in time; try again";
 
 impl Handle {
-    /// Returns once all earlier writes are applied. Later ones wait until the result is dropped.
-    /// Only one hold may exist at a time.
+    /// Returns once all earlier writes are applied. Later writes wait until the returned guard is
+    /// dropped. Only one hold may exist at a time.
     pub(crate) fn hold_writes(&self, wait_max: Duration) -> Result<Arc<()>, ProposeError> {
         let (holder, (begun, has_begun)) = (Arc::new(()), crossbeam_channel::bounded(1));
         let hold =

@@ -1,4 +1,8 @@
-//! Kills running work, and lets the caller of a write notice that.
+//! Kills running work, such as a statement or a transaction, at a user's request.
+//!
+//! A kill sets a flag on the work's `RunningWork` record, then wakes whichever thread may be
+//! waiting on its behalf. The free functions are called by the thread that has submitted a write,
+//! so that it notices a kill. Work can no longer be killed once it has begun to commit.
 
 use std::time::{Duration, Instant};
 
@@ -7,9 +11,11 @@ use crate::db::running::{self, KillOutcome, RunningWork, WorkList, WorkPhase};
 use crate::node::messages::WriterOrder;
 use crate::node::requests::{Answer, ProposeError};
 
-/// Killed work has this long to end by itself. Then its connection is cut, if it waits for that.
+/// How long killed work may take to end by itself. After that, its connection is closed if the work
+/// is blocked on that connection.
 const WAKE_AFTER: Duration = Duration::from_millis(300);
-/// How long a kill waits for the end. A single step of SQLite, or a disk, can take longer.
+/// How long a kill waits for the work to end. A single SQLite step or a disk operation can take
+/// longer.
 const END_WAIT_MAX: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_millis(2);
 
@@ -18,13 +24,14 @@ impl Handle {
         &self.inner.shared.running
     }
 
-    /// Kills work, and gives it a moment to end. Killed work never commits, even if it ends later.
+    /// Kills `work` and waits briefly for it to end. Killed work never commits, even if it ends
+    /// later.
     pub(crate) fn kill(&self, work: &RunningWork) -> KillOutcome {
         let (outcome, began) = (self.running().kill(work), Instant::now());
         if outcome != KillOutcome::Killed {
             return outcome;
         }
-        // The writer may sleep with an open transaction.
+        // Wake the writer thread, which may be asleep with an open transaction.
         let reply = crossbeam_channel::bounded(1).0;
         self.inner.orders.try_send(WriterOrder::Ping { reply }).ok();
         while self.running().all().iter().any(|it| it.id == work.id) {
@@ -45,13 +52,15 @@ impl Handle {
     }
 }
 
-/// For an entry that the writer does not make.
+/// Marks this thread's work as committing, or fails if it was killed. Used for entries that the
+/// writer thread does not create.
 pub(super) fn begin_commit() -> Result<(), ProposeError> {
     running::with_current(RunningWork::begin_commit);
     running::refusal().map_or(Ok(()), |why| Err(ProposeError::Refused(why)))
 }
 
-/// Ends the wait of a killed caller. One that still occupies the writer stays in the list.
+/// Fails if this thread's work was killed, which ends its wait. Work that still occupies the writer
+/// thread keeps waiting, so that it stays in the list of running work.
 pub(super) fn check_waiting() -> Result<(), ProposeError> {
     match running::refusal() {
         Some(why) if running::with_current(|it| it.facts().phase) != Some(WorkPhase::Writing) => {
@@ -61,7 +70,8 @@ pub(super) fn check_waiting() -> Result<(), ProposeError> {
     }
 }
 
-/// Passes on the writer's answer. A refused write may be submitted again, and can be killed then.
+/// Updates this thread's work with the writer's answer, and returns the answer. A refused write
+/// becomes killable again, because it may be resubmitted.
 pub(super) fn answered(answer: Result<Answer, ProposeError>) -> Result<Answer, ProposeError> {
     running::with_current(|work| {
         work.facts().phase = WorkPhase::Running;

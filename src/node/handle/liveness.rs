@@ -1,10 +1,10 @@
-//! Checks that the consensus thread and the writer thread are alive.
+//! Detects a deadlock of the consensus thread or the writer thread, by pinging both.
 //!
 //! The consensus thread never blocks, so it must respond in time. The writer may spend minutes in a
-//! statement or on disk I/O, so its OS thread state decides when it does not respond. It counts as
-//! dead only if it is blocked on a lock or channel and has not run between two checks. It may
-//! wait for a thread that uses the disk, so the disk must have been idle too. A restart would not
-//! help a disk that is slow or hangs.
+//! statement or in disk I/O, so a missing response is not enough, and the thread's state in the OS
+//! decides. The writer counts as dead only if it is blocked on a lock or channel and has not run
+//! between two checks. The disk must also have been idle, because the writer may be waiting for a
+//! thread that uses the disk, and a restart would not help with a slow or hanging disk.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ pub struct Pulse {
     shared: Arc<SharedState>,
     /// The reply channel of the writer's unanswered ping.
     asked: Option<Receiver<()>>,
-    /// When the writer last failed to respond, and its activity then.
+    /// When the writer last failed to respond, and its activity at that time.
     seen: Option<(Instant, Activity)>,
     disk_idle_for: fn() -> Duration,
 }
@@ -52,7 +52,8 @@ impl Pulse {
         if matches!(asked, Err(error) if error.is_timeout())
             || answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout)
         {
-            // The program's own pages may have to come from the disk that hangs.
+            // A hanging disk excuses the consensus thread, which may be waiting for the program's
+            // own code to be paged in.
             return self.shared.writer.disk_hang().map(drop).ok_or(Dead::Consensus);
         }
         if self.writer_answers(wait_max) || !self.writer_stands_still() {
@@ -61,7 +62,8 @@ impl Pulse {
         Err(Dead::Writer)
     }
 
-    /// Pings the writer. Only one ping is outstanding, so they do not pile up while it is busy.
+    /// Pings the writer and returns whether it responds in time. Only one ping is outstanding, so
+    /// that pings do not pile up while the writer is busy.
     fn writer_answers(&mut self, wait_max: Duration) -> bool {
         let answer = self.asked.take().unwrap_or_else(|| {
             let (reply, answer) = bounded(1);

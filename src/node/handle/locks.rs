@@ -1,4 +1,8 @@
-//! Submits lock requests. `db::locks` says where the locks are.
+//! Submits requests that acquire, renew or release the named locks that clients can use.
+//!
+//! Older releases keep the locks in a table of the database. Once all members are upgraded, the
+//! locks move to the cluster state (the replicated map of users, settings and locks), and the table
+//! is dropped. `db::locks` describes both locations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +15,16 @@ use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Answer, ProposeError};
 use crate::os;
 
-/// What the database has under the name of the locks.
+/// What the database contains under the name of the lock table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoredLocks {
     Nothing,
+    /// Quorlite's own lock table.
     Ours,
-    /// It is the user's, but the locks have moved and its rows could be taken for them.
+    /// A table that belongs to the user, but whose rows could be mistaken for the locks, which have
+    /// moved to the cluster state.
     Outdated,
+    /// An unrelated object that belongs to the user.
     OfUser,
 }
 
@@ -36,8 +43,9 @@ impl Handle {
         })
     }
 
-    /// Whether a user's table makes fenced writes fail. It is false while all read connections are
-    /// busy, because a report must not wait for one.
+    /// Whether a user's table hides the locks, so that writes which are fenced by a lock fail.
+    /// Returns false while all read connections are busy, because a status report must not wait for
+    /// one.
     pub(crate) fn are_locks_hidden(&self) -> bool {
         let (busy, idle) = self.inner.readers.counts();
         (busy == 0 || idle > 0)
@@ -56,15 +64,18 @@ impl Handle {
         if !self.inner.shared.consensus.is_leading() {
             return Err(ProposeError::NotLeader);
         }
-        // If this fails, the lock goes into the table that older releases know too.
+        // If the cluster state cannot be created, the lock is stored in the table that older
+        // releases use.
         self.begin_cluster_state::<()>(options).ok();
         let _under_way = Arc::clone(&self.inner.shared.writes);
         let marked = WriteOptions { is_lock_request: true, ..options.clone() };
-        // The job that frees a full disk may run under a lock.
+        // Allow the use of the reserved disk space, because the job that frees a full disk may need
+        // a lock.
         let terms = (Allowance::Reserve, None, &marked);
         let answer = self.propose(Work::Batch(batch), payload, wait_max, terms)?;
         if stored == StoredLocks::Ours && locks::has_moved(&self.cluster_state().get()) {
-            // The request has committed, whatever becomes of the next write.
+            // The lock request has committed, so a kill or a failure of the next write must not
+            // affect it.
             running::set_current(None);
             // Any write drops the outdated table, so a later one does if this one fails.
             let terms = (Allowance::Usual, None, options);
@@ -73,15 +84,18 @@ impl Handle {
         Ok(answer)
     }
 
-    /// How long ago a holder may last have lost its row, to a restore or a takeover.
+    /// Returns the time since the last event in which a holder may have lost its lock: a restore or
+    /// a takeover (a manual failover).
     pub(crate) fn locks_replaced_ago(&self) -> Option<Duration> {
-        // A time far ahead is that of a wrong clock, and must not delay all locks until then.
+        // Use the absolute difference, because a time far in the future comes from a wrong clock
+        // and must not delay all locks until then.
         let taken_over =
             self.monitor().fork().map(|it| os::unix_milliseconds().abs_diff(it.unix_ms));
         taken_over.map(Duration::from_millis).into_iter().chain(self.locks_restored_ago()).min()
     }
 
-    /// How long ago the database was replaced, if it held the locks at that time.
+    /// Returns the time since the database was replaced, if the locks were stored in it at that
+    /// time.
     fn locks_restored_ago(&self) -> Option<Duration> {
         let ago = self.replaced_ago()?;
         let Some(moved_at) = locks::moved_at(&self.cluster_state().get()) else { return Some(ago) };

@@ -1,7 +1,9 @@
-//! Serves a mirror: first a backup, then the pages that each later entry has changed.
+//! Serves a mirror, which is a plain SQLite file that a client keeps up to date.
 //!
-//! A mirror reads only the log, so it costs the writer nothing. The node keeps no state for it.
-//! `db::mirror` has the format.
+//! The client first downloads a backup, then repeatedly requests the pages that later entries have
+//! changed. Those come from the log, so they cost the writer thread nothing. The node keeps no
+//! state for a mirror: the client sends its position, which consists of the cluster, a log index
+//! and the chain checksum that identifies its pages. `db::mirror` describes the format.
 
 use std::io::{Cursor, Read};
 
@@ -12,7 +14,7 @@ use crate::memory;
 use crate::node::requests::{Backup, BackupError, Format};
 use crate::raft::{EntryKind, Index};
 
-/// Bytes of entries in one response.
+/// Limit on the bytes of log entries that are read for one response.
 const BYTES_AT_ONCE: usize = 1 << 20;
 
 /// A response to a mirror. Each step holds the pages that one entry has changed.
@@ -24,18 +26,20 @@ pub(crate) struct MirrorSteps {
 }
 
 impl MirrorSteps {
-    /// Starts a plain backup, and returns its position.
+    /// Starts an uncompressed binary backup, and returns it with its position.
     pub(crate) fn first_backup(node: &Handle) -> Result<(Backup, MirrorPosition), BackupError> {
         let (backup, chain) = backups::start(node, None, &Format::Binary, false)?;
         let position = position(node, backup.id.index, chain);
         Ok((backup, position))
     }
 
-    /// Returns `None` if the log does not lead from `from` to the database.
+    /// Returns the steps that follow `from`, or `None` if the log cannot bring a mirror from that
+    /// position to the current database.
     pub(crate) fn after(node: &Handle, from: MirrorPosition) -> Option<Self> {
         let disk = node.inner.shared.writer.disk();
         let now = position(node, disk.applied.index, disk.chain);
-        // Equal chains mean equal data, even if the entries in between are compacted.
+        // Equal chain checksums mean equal data, even if the entries in between have been
+        // compacted.
         let is_same = (from.cluster, from.chain) == (now.cluster, now.chain);
         let mut at = if is_same && disk.chain.is_some() { now } else { from };
         let (mut steps, mut body, mut has_changes) = (Vec::new(), None, false);

@@ -1,7 +1,11 @@
-//! The interface through which the HTTP API uses a running node.
+//! `Handle`, the interface through which the HTTP API and the background jobs use a running node.
 //!
-//! A handle either sends a message to the thread that owns the state and waits for the reply, or
-//! reads on the caller's thread. Reads do not queue behind the writer.
+//! A method either sends a message to the thread that owns the state (the consensus, writer or
+//! scrub thread) and waits for the reply, or reads shared state and the database on the caller's
+//! thread. Reads therefore do not queue behind the writer.
+//!
+//! The submodules add methods by topic. The main ones are `writes`, `reads`, `sessions` and
+//! `backups`.
 
 mod admin;
 pub(super) mod backups;
@@ -54,7 +58,8 @@ pub struct Handle {
 
 pub(super) struct HandleInner {
     pub(super) events: Sender<ConsensusEvent>,
-    /// The way for events that must not wait for the consensus thread to wake.
+    /// Handles an event on the caller's thread if possible, which avoids waiting for the consensus
+    /// thread to wake.
     pub(super) consensus: EventSender,
     pub(super) orders: Sender<WriterOrder>,
     pub(super) shared: Arc<SharedState>,
@@ -73,12 +78,12 @@ pub(super) struct HandleInner {
     pub(super) tick: Duration,
 }
 
-/// Why internal queries have no rows.
+/// The reason why an internal query returned no result set.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InternalQueryError {
     #[error("{0}")]
     NotRun(ReadError),
-    /// SQLite's message.
+    /// The statement failed with this message from SQLite.
     #[error("{0}")]
     Failed(String),
     #[error("no rows")]
@@ -101,37 +106,43 @@ impl HandleInner {
 }
 
 impl Handle {
-    /// This node's cluster identity, and the commands that change it.
+    /// Returns the monitor of this node's cluster identity, which also runs the commands that
+    /// change it.
     pub(crate) fn monitor(&self) -> &IdentityMonitor {
         &self.inner.monitor
     }
 
-    /// The read connections, which also heal pages. A query goes through [`Self::begin_query`].
+    /// Returns the pool of read connections, which also repairs damaged pages. Run queries through
+    /// [`Self::begin_query`] instead of using the pool directly.
     pub(crate) fn readers(&self) -> &Readers {
         &self.inner.readers
     }
 
-    /// The waits for a change of the database.
+    /// Returns the notifier on which threads wait for the database to change.
     pub(crate) fn changes(&self) -> &ChangeNotifier {
         &self.inner.shared.writer.changes
     }
 
-    /// Whether a member runs release 0.1.0, so that the log must hold SQL that it can read. Cheap.
+    /// Whether a member runs release 0.1.0, in which case the log must hold SQL instead of pages.
+    /// Cheap.
     pub(crate) fn is_legacy(&self) -> bool {
         legacy::is_legacy(&self.inner.shared)
     }
 
-    /// Whether this node may have lost entries or a vote, and does not vote as usual yet.
+    /// Whether this node may have lost log entries or its vote, and therefore does not vote
+    /// normally yet.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.inner.shared.consensus.with_raft(|view| view.is_in_doubt)
     }
 
-    /// Says what happened and what to do, if another node has taken over without this one. Cheap.
+    /// If another node has performed a takeover (a manual failover) without this node, returns a
+    /// message that explains what happened and what to do. Cheap.
     pub(crate) fn superseded(&self) -> Option<String> {
         self.inner.shared.successor.get().map(ToString::to_string)
     }
 
-    /// Returns the prefix of every content tag: the cluster id, or a new name after a takeover.
+    /// Returns the prefix of every content tag (the string that identifies the data in a backup).
+    /// This is the cluster id, or a new name after a takeover.
     pub fn cluster_name(&self) -> String {
         self.inner.shared.consensus.with_raft(|view| view.membership.timeline().to_owned())
     }
@@ -176,7 +187,7 @@ impl Handle {
         ask(&self.inner.events, |reply| ConsensusEvent::Peers { reply }).unwrap_or_default()
     }
 
-    /// Returns the progress of an incoming database copy, if any. Cheap.
+    /// Returns the progress of the snapshot that this node is receiving, if any. Cheap.
     pub fn incoming_copy(&self) -> Option<IncomingCopy> {
         self.inner.shared.snapshot_transfers.incoming()
     }

@@ -1,4 +1,9 @@
-//! Gives access to the local past of this node, and to the account of its disk.
+//! Gives access to this node's undo log, and lets other threads request disk space from the writer
+//! thread.
+//!
+//! The undo log stores the previous contents of changed pages, from which historical states are
+//! reconstructed for time travel. It competes with other files for disk space, so the
+//! `SpaceManager` implementation, through which other work requests free space, is here too.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -10,10 +15,11 @@ use crate::node::messages::WriterOrder;
 use crate::os::{self, PastUse, RoomKeeper};
 use crate::raft::Index;
 
-/// How long other work waits for the writer to make room. A long statement may be running.
+/// How long other work waits for the writer thread to free disk space. The wait is limited because
+/// the writer may be running a long statement.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Temporary files leave this part of `-disk-free-min` to small writes.
+/// Temporary files must leave `-disk-free-min` divided by this number free for small writes.
 const CLAIMED_SHARE: u64 = 8;
 
 impl Handle {
@@ -21,7 +27,8 @@ impl Handle {
         self.inner.shared.writer.undo_log.get()
     }
 
-    /// Pins the last applied entry, as a backup does.
+    /// Opens the historical states up to the last applied entry. This pins a snapshot, as a backup
+    /// does.
     pub(crate) fn past(&self) -> Result<LocalPast, PastError> {
         let log = self.undo_log();
         if !log.limits().is_on() {
@@ -36,12 +43,13 @@ impl Handle {
         LocalPast::new(snapshot, &log)
     }
 
-    /// The oldest state, without a pin. `None` while nothing is recorded.
+    /// Returns the oldest state that the undo log can reach, without pinning a snapshot. `None`
+    /// while nothing is recorded.
     pub(crate) fn past_reach(&self) -> Option<PastPoint> {
         self.undo_log().oldest()
     }
 
-    /// See [`UndoLog::lend`].
+    /// Reads part of the undo log for another node to copy. See [`UndoLog::lend`].
     pub(crate) fn lend_past(
         &self,
         up_to: Index,
@@ -50,13 +58,13 @@ impl Handle {
     ) -> Result<Vec<u8>, PastError> {
         let log = self.undo_log();
         if !log.has_written(up_to) {
-            // A pin empties the writer's buffer.
+            // Pinning a snapshot makes the writer flush its buffered undo records.
             self.past()?.point(up_to)?;
         }
         log.lend(up_to, offset, bytes_max)
     }
 
-    /// See [`UndoLog::adopt`].
+    /// Adds older records that were copied from another node. See [`UndoLog::adopt`].
     pub(crate) fn adopt_past(&self, from: &mut dyn Read) -> Result<PastPoint, PastError> {
         self.undo_log().adopt(from)
     }

@@ -1,9 +1,16 @@
-//! Enforces read consistency levels and provides read connections.
+//! Enforces the consistency level of a read, and provides its connection.
 //!
-//! Reads run on the caller's thread. They wait for the writer only to apply the entries that their
-//! level requires.
+//! Reads run on the caller's thread. They wait for the writer thread only to apply the entries that
+//! their level requires:
 //!
-//! A thread that waits until a read may give another result holds no connection.
+//! * `None` reads the local data, optionally with a limit on its staleness.
+//! * `Weak` requires that this node believes it is the leader, and has applied the writes of former
+//!   leaders.
+//! * `Linearizable` also confirms the leadership with a majority (Raft's read index).
+//! * `Strong` appends an entry to the log and waits until it is applied.
+//!
+//! A node that does not have its cluster's data refuses reads, instead of answering from an empty
+//! database. A thread that waits for the data to change (`await_change`) holds no connection.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -32,7 +39,7 @@ use crate::stats::{self, Stat};
 use crate::util::injected_bug::{InjectedBug, planted};
 
 thread_local! {
-    /// The wait of a connection for its read index.
+    /// The spin-wait with which this connection's thread waits for its read index.
     static EAGER: RefCell<os::SpinWait> = RefCell::default();
 }
 
@@ -91,7 +98,7 @@ impl Handle {
         }
     }
 
-    /// Puts a read into the log, behind all writes that have arrived. Returns its index.
+    /// Appends a read to the log, behind all writes that have arrived so far. Returns its index.
     pub(super) fn log_read(
         &self,
         statements: &[Statement],
@@ -112,8 +119,9 @@ impl Handle {
         })
     }
 
-    /// Lets the writes that have arrived end or be dropped, so that none of them commits after a
-    /// strong read. An empty write takes its turn behind them, and its outcome does not matter.
+    /// Waits until the writes that have already arrived have finished or been dropped, so that none
+    /// of them commits after a strong read. To do so, it queues an empty write behind them and
+    /// ignores the outcome.
     fn await_earlier_writes(&self, wait_max: Duration) {
         let shared = &self.inner.shared;
         if shared.consensus.is_leading()
@@ -127,15 +135,17 @@ impl Handle {
         }
     }
 
-    /// Lets a node that has just started apply what it had applied before.
+    /// Waits until a node that has just started has reapplied the entries that it had applied
+    /// before the restart.
     pub(crate) fn await_replay(&self, wait_max: Duration) {
         self.inner.shared.await_replay(wait_max);
     }
 
-    /// Says why this node answers no read, if it does not hold the data of its cluster.
+    /// Returns the reason why this node refuses reads, if its database does not hold the cluster's
+    /// data.
     pub(in crate::node) fn absent_data(&self) -> Option<String> {
         let HandleInner { shared, monitor, .. } = &*self.inner;
-        // All of its data may be in entries that it cannot apply yet.
+        // All of the node's data may be in log entries that it cannot apply yet.
         let is_only_in_log = || {
             !shared.is_caught_up()
                 && monitor.is_database_empty()
@@ -145,8 +155,10 @@ impl Handle {
         self.awaited_data().or_else(|| is_only_in_log().then(|| NOT_APPLIED.to_owned()))
     }
 
-    /// Like `absent_data`, for data that is on its way. A survivor may wait for ever, so it still
-    /// gives an incomplete backup, and answers a query that reads no table.
+    /// Like `absent_data`, but only for data that is expected to arrive.
+    ///
+    /// A node whose peers are gone may wait for a leader forever. That case is excluded here, so
+    /// that the node still serves an incomplete backup and queries that read no table.
     pub(super) fn awaited_data(&self) -> Option<String> {
         let HandleInner { shared, monitor, own, .. } = &*self.inner;
         let is_alone = || shared.consensus.with_raft(|view| view.membership.is_only(own.id()));
@@ -169,7 +181,8 @@ impl Handle {
         None
     }
 
-    /// A read that a follower passes on to its leader needs no data here.
+    /// Fails if this node would run the read itself but does not have the data. A read that a
+    /// follower forwards to its leader needs no local data.
     fn refuse_without_data(
         &self,
         level: Level,
@@ -185,7 +198,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits until this leader may read at level weak, or else at level linearizable.
+    /// Waits until this leader may serve a read. Any `level` other than weak is treated as
+    /// linearizable.
     pub(crate) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
         let shared = &self.inner.shared;
         self.refuse_without_data(level, || true)?;
@@ -259,8 +273,8 @@ impl Handle {
         if self.term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
     }
 
-    /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does
-    /// once it has applied the writes of former leaders.
+    /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader's data is
+    /// always fresh once it has applied the writes of former leaders.
     pub fn is_fresh(&self, freshness: Freshness) -> Result<(), ReadError> {
         let shared = &self.inner.shared;
         if !shared.consensus.is_leading() {
@@ -287,13 +301,15 @@ impl Handle {
         self.inner.shared.writer.disk_hang()
     }
 
-    /// How many committed entries the log lacks, and for how long it has gained none of them.
+    /// Returns how many committed entries are missing from the local log, and how long the log has
+    /// made no progress on them.
     pub(crate) fn stall(&self) -> Option<(u64, Duration)> {
         self.inner.shared.consensus.stall()
     }
 
-    /// Asks for every heartbeat if those of a resting leader are too rare for `staleness_max`.
-    /// Waits for the next one if only the rest makes this node look stale.
+    /// Requests heartbeats at the full rate if those of a resting (idle) leader are too rare for
+    /// `staleness_max`. If the data looks stale only because the leader is resting, waits for the
+    /// next heartbeat.
     fn end_rest_for(&self, staleness_max: Duration) {
         let (rest, tick) = (self.inner.own.quiescence(), self.inner.tick);
         if staleness_max >= tick * TICKS_PER_ELECTION {
@@ -333,7 +349,8 @@ impl Handle {
         error.map_err(|error| self.inner.shared.read_failed(error))
     }
 
-    /// Take it before the read, or a change during the read would be missed.
+    /// Returns the current version for `await_change`. Call this before the read, or a change
+    /// during the read would be missed.
     pub(crate) fn read_version(&self) -> ReadVersion {
         ReadVersion {
             changes: self.inner.shared.writer.changes.count(),
@@ -342,7 +359,8 @@ impl Handle {
     }
 
     /// Waits up to `wait_max`, and returns whether `seen` is outdated. A change of the database
-    /// ends the wait at once. The loss of the leader shows only at its end.
+    /// ends the wait immediately, whereas the loss of the leader is noticed only when the wait
+    /// ends.
     pub(crate) fn await_change(
         &self,
         seen: ReadVersion,
@@ -356,8 +374,9 @@ impl Handle {
         Ok(self.read_version() != seen)
     }
 
-    /// How long ago a load or a snapshot has replaced the database, if one has. Across a restart,
-    /// only the wall clock can tell.
+    /// Returns the time since a load or a snapshot replaced the database, or `None` if that never
+    /// happened. For a replacement before the last restart, this relies on the wall clock and the
+    /// file's creation time.
     pub(super) fn replaced_ago(&self) -> Option<Duration> {
         let readers = &self.inner.readers;
         readers.replaced_at().map(os::since).or_else(|| {
@@ -389,7 +408,7 @@ fn not_applied(error: NotApplied) -> ReadError {
 pub struct Reading {
     /// Index of the log entry made for this read, or 0 if there is none.
     pub index: Index,
-    /// `None` for another database, whose faults say nothing about the node.
+    /// `None` when reading another database, whose faults must not be attributed to the node.
     pub(super) shared: Option<Arc<SharedState>>,
     pub(super) reading: readers::Reading,
     pub(super) options: QueryOptions,
@@ -421,7 +440,8 @@ impl Reading {
     }
 }
 
-/// While it stays the same, this node knows of nothing that changes the answer to a read.
+/// A token for detecting changes. While it stays the same, this node knows of nothing that changes
+/// the result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadVersion {
     changes: u64,

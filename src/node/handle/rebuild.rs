@@ -1,4 +1,8 @@
-//! What requests and the backups have to do with a rebuild (`scrub/rebuild`).
+//! Connects requests and backups to a rebuild of the database.
+//!
+//! A rebuild (`scrub::rebuild`) replaces a database that has unrecoverable pages with a newly built
+//! file. The methods here let requests wait briefly for a rebuild instead of failing, let the
+//! backup code postpone it, and load the resulting file.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -12,27 +16,31 @@ use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Accept, Allowance, LoadError};
 use crate::raft::EntryId;
 
-/// A small database is rebuilt in this time. Clients rarely wait much longer.
+/// The longest time for which a request waits for a rebuild. A small database is rebuilt in this
+/// time, and clients rarely wait much longer.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(5);
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// A writer that is stuck at a lost page installs even a large file in this time.
+/// The timeout for loading the rebuilt file. A writer that is stalled by a lost page installs even
+/// a large file in this time.
 const LOAD_WAIT_MAX: Duration = Duration::from_mins(10);
 
 impl Handle {
-    /// Says whether the backups may still supply damaged pages, which a rebuild then waits for.
+    /// Sets whether the backups may still supply intact copies of the damaged pages. A rebuild
+    /// waits while they may.
     pub(crate) fn expect_pages_from_backups(&self, is_expected: bool) {
         self.inner.shared.rebuild.edit().awaits_backups = is_expected;
     }
 
-    /// Whether this node lacks known pages that no restart brings back.
+    /// Whether this node has lost specific, known pages that a restart would not recover.
     pub(in crate::node) fn may_rebuild(&self) -> bool {
         let readers = &self.inner.readers;
         !readers.unhealed().is_empty() && !readers.is_unproven() && !readers.has_bad_frame()
     }
 
-    /// Waits a little if a single node is getting rid of lost pages. Returns whether it has.
+    /// On a single node, waits briefly for a rebuild that is running or due. Returns true only if
+    /// there was one and it has completed.
     pub(super) fn await_rebuild(&self, wait_max: Duration) -> bool {
         let shared = &self.inner.shared;
         let is_pending = || self.may_rebuild() || shared.rebuild.get().is_running;

@@ -1,4 +1,8 @@
 //! Starts scrubs and repairs, and reports corruption with advice for the operator.
+//!
+//! A scrub checks the whole database for corruption. A repair replaces the database with the
+//! leader's. Both run on the scrub thread, so the methods here only queue a task and optionally
+//! wait for its result.
 
 use std::time::Instant;
 
@@ -13,11 +17,11 @@ const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BAC
      and no backup has them, stop the node and save the other rows with quorlited rescue; then \
      start it, and restore a backup or that file with quorlite restore";
 
-/// The same if no checksum names the page.
+/// Advice for a single node when no page checksum identifies the damaged page.
 const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and save its rows with \
      quorlited rescue; then start it, and restore a backup or that file with quorlite restore";
 
-/// The same for a page in the WAL.
+/// Advice for a single node when the damaged page is in the WAL.
 const REMEDY_WAL: &str = "restart the node, which builds its WAL anew from the log";
 
 /// Advice for the operator of a cluster.
@@ -31,14 +35,15 @@ impl Handle {
         self.send_scrub_task(waits, ScrubTask::Scrub)
     }
 
-    /// Replaces the database with the leader's, and waits for that if `waits`. After an error the
-    /// old database remains, unless the message says otherwise.
+    /// Replaces the database with the leader's, and waits for the result if `waits`. After an error
+    /// the old database remains, unless the message says otherwise.
     pub fn repair(&self, waits: bool) -> Result<(), String> {
         if self.cluster().members.len() < 2 {
             let why = REMEDY_ALONE;
             return Err(format!("this node is alone and cannot be repaired from others; {why}"));
         }
-        // A polling client must not think that the repair is done before it has begun.
+        // This sets `is_repairing` before it returns, so that a polling client cannot conclude that
+        // the repair is done before it has begun.
         self.send_scrub_task(waits, ScrubTask::Repair)
     }
 
@@ -70,12 +75,12 @@ impl Handle {
         ScrubStatus { next, damage, ..state.status.clone() }
     }
 
-    /// The damaged pages that were replaced with good ones since the start.
+    /// Returns how many damaged pages have been replaced with intact copies since startup.
     pub(crate) fn pages_healed(&self) -> u64 {
         self.inner.readers.healer().healed()
     }
 
-    /// The numbers of the damaged pages that no peer has supplied.
+    /// Returns the page numbers of the damaged pages that no peer has supplied.
     pub(crate) fn unhealed_pages(&self) -> Vec<u32> {
         self.inner.readers.unhealed().into_iter().map(|id| id.page).collect()
     }

@@ -1,4 +1,8 @@
-//! Lets the server say where the other nodes answer, and tells it when to look for them.
+//! Connects the node to the server's search for peers that have changed their network address.
+//!
+//! The server polls `peer_contact` to learn when a search is needed, and passes the addresses at
+//! which it found the peers to `set_routes`. `network_fault` diagnoses local causes of lost
+//! contact.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,13 +14,13 @@ use crate::os::lock;
 use crate::os::network::source_towards;
 use crate::raft::NodeId;
 
-/// The contact of this node with its peers.
+/// The state of this node's contact with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerContact {
     /// The Raft addresses of all members, as the log lists them.
     pub(crate) listed: BTreeMap<NodeId, String>,
     pub(crate) leader: Option<String>,
-    /// The leader misses a member, or another node misses the leader.
+    /// On the leader, a member is not responding. On another node, the leader is not responding.
     pub(crate) has_silent_peer: bool,
 }
 
@@ -38,12 +42,13 @@ impl Handle {
         }
     }
 
-    /// Makes [`Self::network_fault`] give this advice.
+    /// Sets or clears advice about this node's keys, which [`Self::network_fault`] then returns.
     pub(crate) fn set_key_advice(&self, advice: Option<String>) {
         *lock(&self.inner.monitor.join_state.key_advice) = advice;
     }
 
-    /// Says why this machine's network or keys keep it from the voters, if that can be seen here.
+    /// Returns a message if a locally detectable problem with this machine's network or keys
+    /// prevents it from reaching the voters.
     pub(crate) fn network_fault(&self) -> Option<String> {
         let join_state = &self.inner.monitor.join_state;
         if let Some(advice) = &*lock(&join_state.key_advice) {

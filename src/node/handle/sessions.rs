@@ -1,4 +1,12 @@
-//! Runs sessions for the API, and waits where they need another thread.
+//! Runs sessions for the API, and does all the blocking on their behalf.
+//!
+//! A session is the state of one client connection, such as its open transaction. `node::sessions`
+//! contains the logic and reports what a batch must wait for. This module then waits for a read
+//! index or for the writer thread.
+//!
+//! It also searches the log to find out whether a request whose response was lost has committed.
+//! Such a request is identified by its baton (the Hrana protocol's session token) or by its ticket
+//! (an id issued in advance for a batch), which is recorded in the entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +31,12 @@ use crate::raft::{Index, Term};
 use crate::stats;
 use crate::storage::Entry;
 
-/// Bounds the time of a search for a commit. A client repeats a request within seconds.
+/// Limit on the log bytes that are searched for a baton's commit, which bounds the search time. A
+/// client repeats a request within seconds, so its commit is near the start of the search.
 const SEARCHED_BYTES_MAX: usize = 64 << 20;
 
-/// The same for a ticket. Its search must reach the end, and covers the time that its batch waited.
+/// Limit on the log bytes that are searched for a ticket. It is larger because this search must
+/// reach the end of the log, and covers the whole time for which the batch waited.
 const RECEIPT_SEARCH_BYTES_MAX: usize = 1 << 30;
 
 /// The sessions, for `/status`.
@@ -48,7 +58,7 @@ impl Handle {
         self.inner.shared.writer.disk().foreign_keys
     }
 
-    /// Keeps a session until its next request.
+    /// Stores a session until its next request, and returns the key with which to retrieve it.
     pub(crate) fn keep_session(&self, mut session: Session, user: Option<&str>) -> SessionKey {
         if session.is_autocommit() || session.loss().is_some() {
             session.permit = None;
@@ -57,18 +67,19 @@ impl Handle {
         self.inner.sessions.put(session, user, self.term())
     }
 
-    /// Takes a kept session. Returns `None` if it has expired, or if another leader had it.
+    /// Removes and returns a stored session. Returns `None` if it has expired or belonged to
+    /// another leader.
     pub(crate) fn take_session(&self, key: SessionKey, user: Option<&str>) -> Option<Session> {
         self.inner.sessions.take(key, user, self.term())
     }
 
-    /// The term, and the last applied entry.
+    /// Returns the current term and the last applied index.
     pub(crate) fn log_position(&self) -> (Term, Index) {
         (self.term(), self.inner.shared.writer.applied())
     }
 
-    /// Whether a request with the baton that was given at this position has committed. Returns
-    /// `None` if the log cannot tell.
+    /// Whether a request with `baton`, which was issued at the log position `position`, has
+    /// committed. Returns `None` if that cannot be determined from the log.
     pub(crate) fn has_committed(
         &self,
         baton: u64,
@@ -89,8 +100,9 @@ impl Handle {
         Ok(Some(false))
     }
 
-    /// Searches the log for the commits of the ticket that was issued at this position. The caller
-    /// must have made sure that its batch neither runs nor can start on this node.
+    /// Searches the log for the commits of the ticket that was issued at `position`. The caller
+    /// must have ensured that the ticket's batch is not running and can no longer start on this
+    /// node.
     pub(crate) fn find_receipts(
         &self,
         ticket_id: u64,
@@ -116,8 +128,8 @@ impl Handle {
         Ok(receipt.map_or(TicketOutcome::NotCommitted, TicketOutcome::Committed))
     }
 
-    /// Waits until the proposals of a term are committed or lost, and returns its entries after
-    /// `applied`. An item is `None` if the log no longer has that entry.
+    /// Waits until all proposals of `term` are either committed or lost, and returns that term's
+    /// entries after `applied`. An item is `None` if the log no longer has that entry.
     fn settled_entries(
         &self,
         (term, applied): (Term, Index),
@@ -136,7 +148,8 @@ impl Handle {
             .take_while(move |entry| entry.as_ref().is_none_or(|entry| entry.id.term <= term)))
     }
 
-    /// Rolls back the waiting transactions that have this mark. Returns their number.
+    /// Rolls back the idle transactions that were forwarded with the id `forwarder`. Returns how
+    /// many there were.
     pub(crate) fn end_forwarded(&self, forwarder: u64) -> usize {
         self.inner.sessions.end_forwarded(forwarder)
     }
@@ -166,14 +179,18 @@ impl Session {
         self.finish_steps(node, steps, request_state, wait_max, &mut None)
     }
 
+    /// Acquires a request permit, which delays leadership transfers, and checks that this node
+    /// leads.
     fn enter(&mut self, node: &Handle, wait_max: Duration) -> Result<(), ReadError> {
         self.permit.get_or_insert_with(|| node.inner.shared.request_gate.enter());
-        // Even a statement that is only compiled needs the tables that earlier leaders made.
+        // Even a statement that is only compiled needs the tables that were created under earlier
+        // leaders.
         node.await_leader(Level::Weak, wait_max)
     }
 
-    /// Returns a copy of the session for a query outside a transaction, which changes no session.
-    /// The copy needs the leadership no more, so a slow client delays no hand-over.
+    /// Returns a copy of the session for a query outside a transaction, which cannot change the
+    /// session. The copy no longer needs the leadership, so a slow client does not delay a
+    /// leadership transfer.
     pub(crate) fn copy_for_query(
         &mut self,
         node: &Handle,
@@ -188,7 +205,8 @@ impl Session {
         Ok(copy)
     }
 
-    /// Runs a batch on a node that is known to have led since the request arrived.
+    /// Runs a batch. The caller must already have checked that this node has been the leader since
+    /// the request arrived.
     pub(crate) fn finish_steps(
         &mut self,
         node: &Handle,
@@ -231,7 +249,8 @@ impl Session {
         }
     }
 
-    /// Ends a session. The next write need not wait until the writer notices that.
+    /// Ends a session. An open write transaction is rolled back explicitly, so that the next write
+    /// does not have to wait until the writer thread notices that the session is gone.
     pub(crate) fn close(
         mut self,
         node: &Handle,
@@ -249,7 +268,7 @@ impl Session {
 /// Waits until this leader has applied all writes that are acknowledged.
 fn await_acknowledged(node: &Handle, wait_max: Duration) -> Result<(), ReadError> {
     let shared = &node.inner.shared;
-    // A lone node applies each write before it answers, unless a fault stalls it.
+    // A single node applies each write before it responds, unless a fault stalls it.
     if shared.consensus.replication.get().has_others || shared.writer.fault.get().is_some() {
         node.await_leader(Level::Linearizable, wait_max)?;
     }
@@ -271,7 +290,8 @@ fn run_on_writer(
         killing::answered(writes::wait(&node.inner.shared, &answer, wait_max))
     };
     let first = submit();
-    // A transaction does not survive the first attempt.
+    // After a memory shortage, retry with more memory. An open transaction cannot be retried,
+    // because the failed attempt has rolled it back.
     let answer = if writes::is_short_now(&first) && !session_request.call.continues {
         crate::memory::lend_to_writer(submit).unwrap_or(first)
     } else {

@@ -1,9 +1,10 @@
 //! Carries `last_insert_rowid()` and `changes()` from one write request to the next.
 //!
 //! rqlite runs all writes on one connection, and programs rely on that: they insert a parent row in
-//! one request, and its children in the next. Here a request inherits the counters of the last
-//! acknowledged one. They are kept only in the leader's memory and only for one term, because the
-//! client's previous request may otherwise have gone to another leader.
+//! one request, and its children in the next. To support them, a request inherits the counters of
+//! the last acknowledged request. The counters are kept only in the leader's memory and only for
+//! one term, because after a change of term the client's previous request may have gone to another
+//! leader.
 
 use std::sync::Mutex;
 
@@ -11,6 +12,7 @@ use crate::db::counters::{CounterOrigin, CounterOrigins, CounterValues};
 use crate::os;
 use crate::raft::Term;
 
+/// The counters of the last acknowledged write, and the term in which they were stored.
 #[derive(Default)]
 pub(in crate::node) struct SharedCounters(Mutex<(Term, CounterValues)>);
 

@@ -22,7 +22,7 @@ impl Handle {
         &self.inner.monitor.settings.directory
     }
 
-    /// Whether this node has learned since its start that it is no member any more.
+    /// Whether this node has learned since startup that it was removed from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
         self.inner.shared.is_removed.get()
     }
@@ -32,7 +32,8 @@ impl Handle {
         self.inner.shared.consensus.with_raft(|view| view.membership.removed.last().cloned())
     }
 
-    /// The time that SQL sees, in Unix milliseconds, and a warning if it is not the machine's.
+    /// Returns the time that SQL sees, in Unix milliseconds, and a warning if it differs from the
+    /// machine's clock.
     pub(crate) fn sql_time(&self) -> (i64, Option<String>) {
         let time = self.inner.shared.sql_time();
         (time, clocks::warning(time, clocks::own()))
@@ -43,7 +44,8 @@ impl Handle {
         self.inner.shared.writer.disk().applied_unix_milliseconds
     }
 
-    /// The size of the database with the pages in the WAL. `None` if it cannot be read now.
+    /// Returns the size of the database, including the pages in the WAL. `None` if it cannot be
+    /// read now.
     pub(crate) fn database_bytes(&self) -> Option<u64> {
         let asked = ["PRAGMA page_count", "PRAGMA page_size"].map(Statement::plain);
         let figures =

@@ -1,7 +1,13 @@
-//! Admits writes and loads, submits them, and waits for their outcome.
+//! Submits client writes and loads, and waits for their outcome on the caller's thread.
 //!
-//! A new cluster may restore a backup as its first database. Any founding node may have one, and
-//! the leader loads its own. Every node applies that entry only if the database is empty. So
+//! A write is first checked against the node's state (a pending restore, a fault, low disk space).
+//! SQL then goes to the writer thread, and anything else to the consensus thread. A write that was
+//! refused for a temporary reason is retried once. A *load* is an upload of an SQLite file, which
+//! replaces the database, or of SQL text, which runs in it. The upload is staged as a file, and a
+//! majority must store that file before a log entry may refer to it.
+//!
+//! A new cluster may restore a backup as its first database. Any founding node may have a backup,
+//! and the leader loads its own. Every node applies that entry only if the database is empty, so
 //! competing attempts, retries and concurrent writes are safe.
 
 use std::io::Read;
@@ -38,8 +44,8 @@ const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The number of callers waiting for a result.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
-/// How many times a lone caller polls for its result before blocking. Polling is faster than being
-/// woken. The caller yields the CPU between polls.
+/// How many times a caller polls for its result before blocking, if it is the only one waiting.
+/// Polling is faster than being woken. The caller yields the CPU between polls.
 const POLLS_ALONE: u32 = 200;
 
 pub(super) const RESTORING: &str =
@@ -75,7 +81,8 @@ impl Handle {
         self.execute_by(batch, payload, wait_max, Allowance::Usual, &WriteOptions::default())
     }
 
-    /// Like `execute`. A write that `options` drop fails with `NotReady`.
+    /// Like `execute`, with a disk space allowance and options. A write that is dropped from the
+    /// queue because of `options`, such as its deadline, fails with `NotReady`.
     pub(crate) fn execute_by(
         &self,
         batch: Batch,
@@ -96,7 +103,8 @@ impl Handle {
             return self.write_locks(batch, payload, wait_max, options, stored);
         }
         if options.key.is_some() && self.is_leader() {
-            // If this fails, the key goes into the table that older releases know too.
+            // If the cluster state cannot be created, the idempotency key is stored in the table
+            // that older releases use.
             self.begin_cluster_state::<()>(options).ok();
         }
         let _under_way = Arc::clone(&self.inner.shared.writes);
@@ -113,6 +121,8 @@ impl Handle {
         Ok(answer)
     }
 
+    /// On a leader that is low on disk space, has the writer thread release the reserved space if
+    /// the next write may need it.
     pub(super) fn open_reserve_if_short(&self) -> Result<(), ProposeError> {
         if self.is_leader() && self.disk().is_short {
             ask(&self.inner.orders, |reply| WriterOrder::OpenReserve { reply })
@@ -130,9 +140,10 @@ impl Handle {
         wait_max: Duration,
         (allowance, staged, options): (Allowance, Option<&Arc<StagedBody>>, &WriteOptions),
     ) -> Result<Answer, ProposeError> {
-        // A staged file belongs to a load, which has a permit already.
+        // A staged file belongs to a load, which already holds a request permit.
         let _permit = staged.is_none().then(|| self.inner.shared.request_gate.enter());
-        // A file replaces a damaged database without reading it.
+        // Loading a file is allowed on a damaged database, because it replaces the database without
+        // reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
         if matches!(work, Work::Load { .. } | Work::Script { .. }) {
@@ -170,8 +181,9 @@ impl Handle {
         self.load_from(upload, accept, wait_max, None, &WriteOptions::default())
     }
 
-    /// Like [`Self::load`], for a file that descends from `origin`. If that is empty, the file's
-    /// checksum stands for it. That costs a pass over the file, which `None` saves.
+    /// Like [`Self::load`], for a file whose lineage (the states that it descends from) is
+    /// `origin`. If `origin` is empty, the file's checksum is recorded instead. That costs a pass
+    /// over the file, which `None` avoids.
     pub(crate) fn load_from(
         &self,
         upload: &mut dyn Read,
@@ -218,7 +230,8 @@ impl Handle {
         answer.map_err(LoadError::Propose)
     }
 
-    /// Refuses writes until the initial restore is done, and on a wiped member.
+    /// Refuses writes until the initial restore is done, and on a member whose data directory was
+    /// wiped.
     pub(crate) fn check_ready(&self) -> Result<(), ProposeError> {
         if let Some(why) = self.monitor().wiped_member_error() {
             return Err(ProposeError::NotReady(why));
@@ -232,8 +245,8 @@ impl Handle {
         Err(ProposeError::NotReady(RESTORING.to_owned()))
     }
 
-    /// Refuses a write while entries cannot be applied. One that `replaces` the file repairs
-    /// damage.
+    /// Refuses a write while a fault prevents entries from being applied. A load that `replaces`
+    /// the database file is allowed despite damage, because it repairs the damage.
     pub(super) fn check_fault(&self, replaces: bool) -> Result<(), ProposeError> {
         let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
         let Some(fault) = self.inner.shared.writer.fault.get().filter(prevents) else {
@@ -274,7 +287,7 @@ impl Handle {
 
     /// Turns foreign keys on for the cluster, also during the initial restore.
     pub(crate) fn enforce_foreign_keys(&self) -> Result<(), ProposeError> {
-        /// It counts only while a fault stalls the writer.
+        /// This timeout runs only while a fault stalls the writer.
         const WAIT_MAX: Duration = Duration::from_secs(10);
         let (batch, payload) = own_statement("PRAGMA foreign_keys=ON");
         let how = (Allowance::Usual, None, &WriteOptions::default());
@@ -315,7 +328,8 @@ impl Handle {
 }
 
 impl HandleInner {
-    /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
+    /// Sends SQL to the writer thread if this node is the leader, and anything else to the
+    /// consensus thread.
     pub(in crate::node) fn submit(
         &self,
         proposal: Proposal,
@@ -335,9 +349,12 @@ impl HandleInner {
     }
 }
 
-/// Submits a write. If the writer thread lacked memory that others held, waits for that memory and
-/// submits the write again. Likewise after a refusal whose cause `await_remedy` has waited out: a
-/// lost page or a hand-over. `payload` is the JSON of a batch.
+/// Submits a write, and retries it once if it failed for a temporary reason.
+///
+/// If the writer thread ran out of memory that other requests held, the retry waits for that
+/// memory. For other refusals, `await_remedy` waits until the cause (a lost page or a leadership
+/// transfer) is gone, and returns whether to retry. A batch's statements are parsed again from
+/// `payload`, its JSON form.
 fn with_retry(
     work: Work,
     payload: &[u8],
@@ -364,7 +381,7 @@ fn with_retry(
     if is_short { memory::lend_to_writer(|| submit(again)).unwrap_or(first) } else { submit(again) }
 }
 
-/// Whether the write has failed for lack of memory that others held.
+/// Whether the write failed for lack of memory that other requests held.
 pub(super) fn is_short_now(answer: &Result<Answer, ProposeError>) -> bool {
     matches!(answer, Err(error) if error.code() == Some(ErrorCode::MemoryBusy))
 }
@@ -378,6 +395,8 @@ pub enum Restored {
     NotEmpty,
 }
 
+/// Waits for the outcome of a submitted write. `wait_max` limits only the time for which a fault
+/// stalls the writer, so a long statement does not time out.
 pub(super) fn wait(
     shared: &SharedState,
     answer: &AnswerReceiver,
@@ -385,7 +404,8 @@ pub(super) fn wait(
 ) -> Result<Answer, ProposeError> {
     let _counted = shared.request_gate.count_write();
     let waiting = WaiterGuard::begin();
-    // A round trip to other nodes takes too long to poll for, and their links need the core.
+    // Poll only on a single node. A round trip to other nodes takes too long, and the threads that
+    // talk to them need the CPU.
     if waiting.is_alone && !shared.consensus.replication.get().has_others {
         for _ in 0..POLLS_ALONE {
             if let Ok(result) = answer.try_recv() {
@@ -402,7 +422,8 @@ pub(super) fn wait(
             Err(oneshot::RecvTimeoutError::Timeout) => {}
         }
         killing::check_waiting()?;
-        // The writer would tell the callers of a former leader, but it may be the one that hangs.
+        // The writer thread normally notifies the callers of a former leader, but it may be blocked
+        // by the hanging disk.
         if !shared.consensus.is_leading()
             && let Some(hang) = shared.writer.disk_hang()
         {
@@ -424,7 +445,8 @@ pub(super) fn wait(
     }
 }
 
-/// Sends the file to a majority before its entry is proposed. Writes continue meanwhile.
+/// Sends the staged file to a majority before its entry is proposed. Other writes continue in the
+/// meantime. Fails if the transfer makes no progress for too long.
 pub(super) fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), ProposeError> {
     let (reply, held) = bounded(1);
     let sha256 = staged.sha256().to_owned();
@@ -495,7 +517,7 @@ mod tests {
         backup.source.read_to_end(&mut copy).unwrap();
         drop(backup);
         let changed = source.handle().status().applied;
-        // The entry is in the log, and changes nothing.
+        // The entry is appended to the log, but changes nothing.
         assert_eq!(source.handle().restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::NotEmpty));
         assert!(source.handle().status().applied > changed);
         source.stop();

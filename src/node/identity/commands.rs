@@ -1,11 +1,17 @@
-//! `quorlite takeover` and `quorlite rejoin`: a survivor goes on alone, and the others come back.
+//! `quorlite takeover` and `quorlite rejoin`, the commands for a manual failover.
 //!
-//! A takeover is the recovery of `peers_file` with one member. It also begins a new timeline,
-//! whose name replaces the cluster's in tags, backups and the archive. So the writes before and
-//! after it are never mixed, even if the old members go on behind a cut link.
+//! A takeover makes one surviving node a cluster of its own, like a recovery by `peers_file` with
+//! one member. It also begins a new timeline (a named series of database states), whose name
+//! replaces the cluster's in tags, backups and the archive. The writes before and after a takeover
+//! are therefore never mixed, even if the old members keep running behind a network partition.
 //!
-//! Both commands work on a closed data directory. The running node only checks the request and
-//! records it. The process then starts again, and that start carries it out.
+//! A rejoin saves a node's data in a file, and joins the node to the surviving cluster as a new
+//! member. A node also rejoins by itself after a *fork*, that is, when the leader does not have
+//! entries that the node has committed.
+//!
+//! Both commands need a closed data directory. The running node therefore only checks the request
+//! and stores it as a `RecoveryOrder`. The process then restarts, and `startup` carries the order
+//! out.
 
 use std::io;
 use std::path::PathBuf;
@@ -24,7 +30,7 @@ use crate::os::{self, lock};
 use crate::settings::calls::{RecordsAnswer, SettingsQuestion};
 use crate::storage::durable;
 
-/// What an operator asks for.
+/// A recovery command from an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryCommand {
     Takeover,
@@ -33,23 +39,24 @@ pub(crate) enum RecoveryCommand {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RejoinCause {
+    /// An operator has run `quorlite rejoin`.
     Command,
-    /// The node has found a fork, and decides by itself.
+    /// The node has detected a fork, and rejoins automatically.
     Fork,
 }
 
-/// A command that is allowed now.
+/// A recovery command that has passed its checks, and can be submitted.
 pub(crate) struct RecoveryPlan {
-    /// What it does, and what may be lost.
+    /// Describes for the operator what the command does, and what may be lost.
     pub(crate) warning: String,
-    /// The file that gets this node's data.
+    /// The file in which a rejoin saves this node's data.
     pub(crate) file: Option<PathBuf>,
-    /// The part of the warning about users, targets and settings that a rejoin gives up.
+    /// The part of the warning about the users, backup targets and settings that a rejoin discards.
     pub(crate) lost_settings: Option<String>,
     order: RecoveryOrder,
 }
 
-/// How far the last command has come.
+/// The progress of the last recovery command.
 pub(crate) enum RecoveryProgress {
     Running,
     Done,
@@ -62,7 +69,7 @@ impl IdentityMonitor {
         self.process.get_or_init(|| process);
     }
 
-    /// Says why a restart of this process would fail, if it would.
+    /// Returns the reason why a restart of this process would fail, if it would.
     pub(crate) fn restart_error(&self) -> Option<String> {
         (self.process.get()?.restart_error)()
     }
@@ -100,7 +107,7 @@ impl IdentityMonitor {
         let facts = self.facts();
         let answers = self.ask_others(&facts);
         rules::check_takeover(&facts, &answers)?;
-        // A busy leader may miss a question, and still send its heartbeats.
+        // A busy leader may fail to answer the `info` call and still send its heartbeats.
         if has_working_leader {
             return Err(RecoveryRefusal::Majority);
         }
@@ -129,7 +136,7 @@ impl IdentityMonitor {
         })
     }
 
-    /// Whether a leader with a majority is at work. Waits up to an election timeout to be sure.
+    /// Whether a leader with a majority is active. Waits up to an election timeout to be sure.
     fn has_working_leader(&self, node: &Handle) -> bool {
         let timeout = self.settings.tick() * TICKS_PER_ELECTION;
         let silence = || self.shared.consensus.leader_silent_for().unwrap_or(timeout);
@@ -158,12 +165,14 @@ impl IdentityMonitor {
             (node, address, Some(confirmed))
         } else {
             let (node, address) = rules::check_rejoin(&facts, &answers)?;
-            // After other takeovers, the operator has expected the loss, and needs no alarm.
+            // Report lost writes only if the takeover ended a fork. After any other takeover the
+            // operator expects the loss, and needs no alarm.
             let ends_fork = |info: &NodeInfo| info.takeover.as_ref().is_some_and(|it| it.ends_fork);
             let leader = caller.ask(&address, &json!(InfoQuestion::default())).filter(ends_fork);
             (node, address, leader)
         };
-        // This call needs the permissions of a join, and the node still has its data.
+        // `notify` needs the same permissions as a join, so a refusal shows up while the node still
+        // has its data.
         let admitted = caller.call(&address, "notify", &json!(MemberRequest::new(own.clone())));
         admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
         let lost_settings = self.lost_settings(&address);
@@ -192,15 +201,16 @@ impl IdentityMonitor {
         Ok(RecoveryPlan { warning, file: Some(file), lost_settings, order })
     }
 
-    /// Asks the leader to prove that it has a majority without this node. A deposed leader, or one
-    /// whose followers have been replaced, must not make this node give up its data.
+    /// Asks the leader to confirm that it has a majority without this node. A deposed leader, or a
+    /// leader whose followers have been replaced, must not make this node give up its data.
     fn confirm_leader(&self, node: &str, address: &str) -> Result<NodeInfo, RecoveryRefusal> {
         let question = InfoQuestion { confirm_lead: true, ..InfoQuestion::default() };
         let leader = self.caller.ask(address, &json!(question)).filter(NodeInfo::leads);
         leader.ok_or_else(|| RecoveryRefusal::NoLeader(node.to_owned()))
     }
 
-    /// Says what the cluster of `leader` lacks. `None` if that is known to be only elections.
+    /// Describes the entries of this node that the cluster of `leader` does not have. Returns
+    /// `None` if they are known to be only the no-op entries of elections.
     fn describe_loss(&self, leader: &NodeInfo, lost_settings: Option<&str>) -> Option<String> {
         let history = self.shared.consensus.with_raft(|view| view.log.history.clone());
         let last = history.last().index;
@@ -223,7 +233,9 @@ impl IdentityMonitor {
         Some(format!("The cluster lacks {entries} of this node's former log. {what}{settings}"))
     }
 
-    /// Says what the cluster at `address` has otherwise. Only the operator knows which is newer.
+    /// Describes how the users, targets and settings of the cluster at `address` differ from this
+    /// node's, because only the operator knows which are newer. Returns `None` if they are equal or
+    /// this node has none.
     fn lost_settings(&self, address: &str) -> Option<String> {
         let state = self.shared.writer.cluster_state.with_logged();
         if state.settings_version() == 0 {
@@ -245,19 +257,20 @@ impl IdentityMonitor {
         ))
     }
 
-    /// The leader that lacks committed entries of this node.
+    /// Returns the id of a leader that does not have all of this node's committed entries. Returns
+    /// `None` if a takeover has superseded this node.
     fn diverged_leader(&self) -> Option<String> {
         let divergence = self.shared.divergence.get()?;
         self.shared.successor.get().is_none().then_some(divergence.leader)
     }
 
-    /// Orders a rejoin if the cluster has gone on without committed entries of this node.
+    /// Starts a rejoin if the cluster has continued without committed entries of this node.
     pub(super) fn rejoin_if_diverged(&self) -> Result<(), RecoveryRefusal> {
         if self.diverged_leader().is_none() || *lock(&self.is_ordered) {
             return Ok(());
         }
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
-        // A full disk must not make the node restart again and again.
+        // Do not retry after a failed attempt, or a full disk would cause a restart loop.
         if let Some(Err(why)) = &process.outcome {
             return Err(RecoveryRefusal::Failed(why.to_string()));
         }
@@ -268,12 +281,14 @@ impl IdentityMonitor {
         self.order(&plan)
     }
 
-    /// Says why this node follows no leader, if that lacks committed entries.
+    /// Explains why this node ignores the leader, if the leader does not have all of its committed
+    /// entries.
     pub(crate) fn divergence(&self) -> Option<String> {
         self.shared.divergence.get().map(|divergence| divergence.to_string())
     }
 
-    /// Saves a database that has left the cluster's history, which raises the alarm `lost_writes`.
+    /// Saves a database that has diverged from the cluster's history, and returns the file's path.
+    /// The file raises the alarm `lost_writes`. `loss` describes what the cluster has lost.
     pub(in crate::node) fn save_lost_writes(
         &self,
         database: &mut dyn io::Read,
@@ -285,12 +300,13 @@ impl IdentityMonitor {
         Ok(file)
     }
 
-    /// The alarm of a node that keeps writes which its cluster has lost.
+    /// Returns the text of the alarm, if this node has a file with writes that its cluster has
+    /// lost.
     pub(crate) fn lost_writes(&self) -> Option<String> {
         files::lost_writes(&self.settings.directory)
     }
 
-    /// Durably records the plan, and makes the process start again.
+    /// Durably records the plan, and restarts the process to carry it out.
     pub(crate) fn order(&self, plan: &RecoveryPlan) -> Result<(), RecoveryRefusal> {
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         let mut is_ordered = lock(&self.is_ordered);
@@ -304,7 +320,8 @@ impl IdentityMonitor {
         Ok(())
     }
 
-    /// Returns the progress of the order that this process has taken or carried out.
+    /// Returns the progress of the recovery command that this process has accepted or carried out,
+    /// if any.
     pub(crate) fn order_progress(&self) -> Option<RecoveryProgress> {
         if *lock(&self.is_ordered) {
             return Some(RecoveryProgress::Running);
@@ -324,12 +341,14 @@ impl IdentityMonitor {
         consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.history.clone()))
     }
 
-    /// The timelines that takeovers have replaced by that of [`Handle::cluster_name`].
+    /// Returns the timelines that the current timeline, [`Handle::cluster_name`], has replaced
+    /// through takeovers.
     pub(crate) fn replaced_timelines(&self) -> Vec<String> {
         self.shared.consensus.with_raft(|view| view.membership.replaced_timelines().to_vec())
     }
 
-    /// Where the last takeover began this timeline, if there was one.
+    /// Returns the point at which the last takeover branched off the previous timeline, if there
+    /// was a takeover.
     pub(crate) fn fork(&self) -> Option<Fork> {
         let consensus = &self.shared.consensus;
         consensus.with_raft(|view| Some(Fork::clone(&view.membership.takeover.as_ref()?.fork)))

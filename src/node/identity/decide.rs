@@ -1,27 +1,31 @@
-//! Decides which cluster a node is in. The functions are pure. The first row that fits counts.
+//! Decides which cluster a node belongs to, from its own state, its flags and its peers' answers.
+//!
+//! The functions are pure. `startup` calls them before the node runs, and `monitor` while it runs.
+//! A node is *bound* if its identity file specifies a cluster, and *recalled* if the leader of its
+//! former cluster has asked it to rejoin after it lost its disk. A *takeover* is a manual failover
+//! to one surviving node. The first matching row applies:
 //!
 //! | the node | action |
 //! |---|---|
-//! | has no members, and `-join` names only itself, without `-bootstrap-expect` | is refused |
-//! | has no members, and is bound or recalled, or its flags name others | joins |
-//! | has no members, and is no voter | is refused |
-//! | has no members | bootstraps a cluster of one |
+//! | has no members, and `-join` lists only itself, without `-bootstrap-expect` | is refused |
+//! | has no members, and is bound or recalled, or its flags specify other nodes | joins |
+//! | has no members, and is not a voter | is refused |
+//! | has no members | bootstraps a single-node cluster |
 //! | starts as a clone of a running member (see `joining::clones`) | is refused |
 //! | was left out by a takeover | fences itself |
 //! | has no data, and its former cluster has recalled it | resets |
-//! | is alone and empty, and its flags name another cluster or other nodes | resets |
-//! | is alone with data, and `-join` names another cluster or a clone | see `refuse_other_cluster`
-//! |
+//! | is alone and empty, and its flags specify another cluster or other nodes | resets |
+//! | is alone with data, and `-join` lists another cluster or a clone | `refuse_other_cluster` |
 //! | leads, and a voter's address answers as a cluster without data | recalls that node |
-//! | does not lead, and sees the same | warns that it may hold the last copy |
+//! | does not lead, and sees such a voter | warns that it may hold the last copy |
 //! | anything else | serves |
 //!
-//! A server without flags bootstraps a cluster, and a package starts it that way. So does the first
-//! node of a cluster after its disk was replaced.
+//! Resets are needed because a server without flags bootstraps its own cluster. A system package
+//! starts the server that way, and so does the first node of a cluster after its disk was replaced.
 //!
-//! A backup from `-auto-restore` counts as data against `-join`. It gives way only to a recall by a
-//! leader that has data, because that cluster has the later writes too. Users and other settings
-//! count as data too, except against a recall.
+//! A backup loaded by `-auto-restore` counts as data, so `-join` does not discard it. Only a recall
+//! by a leader that has data discards it, because that cluster has the later writes too. Users and
+//! other settings also count as data, except against a recall.
 
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files::Successor;
@@ -32,26 +36,29 @@ use crate::node::joining::info::NodeInfo;
 use crate::node::settings::ClusterSettings;
 use crate::util::injected_bug::{InjectedBug, planted};
 
+/// What a node must do about its cluster identity.
 #[derive(Debug)]
 pub(super) enum IdentityAction {
     Serve,
     Bootstrap,
     Join,
-    /// Neither vote nor lead again, and accept no write.
+    /// Stop voting, leading and accepting writes, because another node has taken over.
     Fence(Successor),
     /// Move the files aside, as `quorlited forget` does, and start as a new node.
     Reset {
         why: String,
-        /// Wait one poll, so that the other empty node resets first. If both reset at once, they
-        /// miss each other again. Only one of the two has this set.
+        /// Wait for one poll, so that the other empty node resets first. If both reset
+        /// simultaneously, each would again fail to find the other's cluster. Only one of the two
+        /// has this set.
         yields: bool,
     },
-    /// Recall these wiped voters. They rejoin as learners under new incarnations, so none votes on
-    /// the strength of promises that it has lost.
+    /// Recall these voters, which have lost their disks. They rejoin as learners under new
+    /// incarnations (data directory ids), so that none of them votes as a member whose votes and
+    /// log it has lost.
     Recall(PeerAnswers),
     /// Tell the operator that the voter with this id has lost its data.
     WarnWiped(String),
-    /// Do not start. A node that runs can only report it.
+    /// Do not start. A node that is already running can only log the refusal.
     Refuse(StartRefusal),
 }
 
@@ -133,7 +140,7 @@ fn looks_for_peers(flags: &ClusterSettings) -> bool {
 
 /// Fails if this node is starting from a clone of a running member's data directory.
 fn check_not_clone(facts: &NodeFacts, answers: &PeerAnswers) -> Result<(), CloneConflict> {
-    // A single node may be cloned, because the clone shares a vote with nobody.
+    // A single node may be cloned, because the clone does not vote in any other node's cluster.
     if !facts.is_starting() || facts.membership.members.len() == 1 {
         return Ok(());
     }
@@ -144,6 +151,7 @@ fn check_not_clone(facts: &NodeFacts, answers: &PeerAnswers) -> Result<(), Clone
     clones::check(&facts.own, &facts.membership, || Some(facts.last), info_at)
 }
 
+/// Returns the node that has taken over without this node, if already known or reported by a peer.
 fn find_successor(facts: &NodeFacts, answers: &PeerAnswers) -> Option<Successor> {
     if let Some(known) = &facts.successor {
         return Some(known.clone());
@@ -176,13 +184,14 @@ fn for_single_node(
     Some(IdentityAction::Reset { why: format!("-join names the cluster at {address}"), yields })
 }
 
-/// Any other bootstrap names the cluster after an incarnation, or has several members.
+/// Whether the node founded its cluster without clustering flags. Any other bootstrap either names
+/// the cluster after an incarnation, or has several members.
 fn was_bootstrapped_without_flags(facts: &NodeFacts) -> bool {
     facts.membership.cluster != facts.own.incarnation
         && facts.phase == NodePhase::Start { was_always_alone: true }
 }
 
-/// The other nodes that `-join` names and that are members of some cluster.
+/// Returns the answers of the other nodes that `-join` lists and that are members of some cluster.
 fn members_named_by_join(
     facts: &NodeFacts,
     flags: &ClusterSettings,
@@ -196,7 +205,8 @@ fn members_named_by_join(
     named
 }
 
-/// A clone of a single node has the same ids, but is another cluster.
+/// Whether the peer is in this node's cluster. A clone of a single node has the same cluster id and
+/// incarnation, but counts as another cluster.
 fn is_same_cluster(facts: &NodeFacts, info: &NodeInfo) -> bool {
     info.cluster.as_ref() == Some(&facts.membership.cluster)
         && info.member.incarnation != facts.own.incarnation
@@ -208,7 +218,7 @@ fn refuse_other_cluster(
     flags: &ClusterSettings,
     others: &PeerAnswers,
 ) -> Option<IdentityAction> {
-    // After a takeover, `-join` still names the nodes that were left out. They may be wiped.
+    // After a takeover, `-join` still lists the nodes that were left out. They may have been wiped.
     if facts.membership.takeover.is_some() {
         let are_all_wiped = others.iter().all(|(_, info)| info.unused || info.restored);
         if facts.is_starting() || are_all_wiped {
@@ -225,7 +235,7 @@ fn refuse_other_cluster(
     None
 }
 
-/// Tells running nodes apart, even clones of one data directory.
+/// Returns a key that distinguishes running nodes, even clones of one data directory.
 fn process_key(node: &Member) -> (&str, &str) {
     (&node.incarnation, &node.raft_address)
 }

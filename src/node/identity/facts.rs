@@ -1,4 +1,9 @@
-//! The inputs of `decide`: what a node knows of itself, and the `info` answers of its peers.
+//! The inputs of `decide`, which determines the cluster that a node belongs to: the node's own
+//! state, and its peers' answers to the `info` call.
+//!
+//! `NodeFacts` is a plain value, built from the files at startup or from the running node, so that
+//! the decisions can be pure functions. A *takeover* is a manual failover to one surviving node,
+//! and begins a new *timeline* of database states. See `node::identity` for the other terms.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -20,37 +25,43 @@ pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;
 pub(in crate::node) enum LocalData {
     /// Its cluster was never written to.
     Empty,
-    /// It holds nothing but what `-auto-restore` has loaded.
+    /// The node holds nothing but what `-auto-restore` has loaded.
     RestoredBackup,
-    /// Anything else, and every case of doubt.
+    /// Anything else, including every case that cannot be determined.
     Written,
 }
 
+/// A snapshot of the state on which a node's cluster identity depends.
 #[derive(Clone, Debug)]
 pub(in crate::node) struct NodeFacts {
+    /// This node, with the addresses and the role from its flags.
     pub(super) own: Member,
     /// Empty until the node is in a cluster.
     pub(super) membership: Membership,
+    /// The term and index of the last log entry.
     pub(super) last: LastEntry,
     pub(super) log: LogSummary,
-    /// It may have lost entries, and so votes only after it has heard from all voters.
+    /// Whether the node may have lost log entries or its vote. It then votes only after it has
+    /// heard from all voters.
     pub(super) is_in_doubt: bool,
     pub(super) local_data: LocalData,
-    /// Its cluster keeps users, backup targets or named settings.
+    /// Whether its cluster has users, backup targets or named settings.
     pub(super) has_settings: bool,
-    /// Its identity file names a cluster.
+    /// Whether its identity file specifies a cluster.
     pub(super) is_bound: bool,
-    /// The Raft address of a cluster that has recalled it.
+    /// The Raft address of a cluster that has asked this node to rejoin it.
     pub(super) recalled: Option<String>,
+    /// The node that has taken over without this node, if one is known.
     pub(super) successor: Option<Successor>,
-    /// The Raft address of a node that says that it has taken over.
+    /// The Raft address of a node that has announced a takeover, which is not verified yet.
     pub(super) announced_takeover: Option<String>,
     pub(super) phase: NodePhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodePhase {
-    /// The node serves nobody yet. The log may prove that its cluster never had a second member.
+    /// The node does not serve yet. `was_always_alone` is true if the log proves that its cluster
+    /// never had a second member.
     Start { was_always_alone: bool },
     /// The node runs as a follower or a candidate.
     NotLeading,
@@ -59,11 +70,13 @@ pub(super) enum NodePhase {
 }
 
 impl NodeFacts {
-    /// This node's entry among the members, unless it has none or has been replaced.
+    /// Returns this node's record in the membership, unless it has none or has been replaced.
     pub(super) fn listed(&self) -> Option<&Member> {
         self.entry_of(&self.own)
     }
 
+    /// Returns the membership's record of `node`, if both the id and the incarnation (the random
+    /// name of its data directory) match.
     pub(super) fn entry_of(&self, node: &Member) -> Option<&Member> {
         self.membership.members.get(&node.id).filter(|one| one.incarnation == node.incarnation)
     }
@@ -76,7 +89,7 @@ impl NodeFacts {
         self.membership.members.keys().eq([&self.own.id])
     }
 
-    /// Asks every node that this one knows of, and those of `join`.
+    /// Sends `info` to every node that this node knows of, and to the addresses in `join`.
     pub(super) fn ask(&self, join: &[String], caller: &dyn PeerCaller) -> PeerAnswers {
         let Membership { cluster, members, takeover, .. } = &self.membership;
         let question = InfoQuestion {
@@ -94,7 +107,8 @@ impl NodeFacts {
             .collect();
         for member in members.values() {
             let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
-            // A node that was removed has no claim on anybody.
+            // Setting `from` and `to` claims the peer as a member, which a removed node must not
+            // do.
             if self.listed().is_some() && !planted(InjectedBug::IgnoresReplicas) {
                 (asked.from, asked.to) = (Some(self.own.id.clone()), Some(member.id.clone()));
             }
@@ -115,7 +129,7 @@ impl NodeFacts {
     }
 }
 
-/// Calls `info` at all addresses at once, and returns the answers that arrive.
+/// Calls `info` at all addresses concurrently, and returns the answers that arrive.
 pub(in crate::node) fn ask_all(
     questions: BTreeMap<&str, Value>,
     caller: &dyn PeerCaller,

@@ -1,8 +1,12 @@
-//! The files that keep decisions on cluster identity across restarts. The last two hold JSON.
+//! The files in the data directory that keep decisions on cluster identity across restarts.
 //!
-//! * `claimed` names a node of another cluster that has called this one as its member.
-//! * `order` holds a command from its acceptance until it is carried out.
-//! * `superseded` names the node that has taken over without this one.
+//! * `claimed` holds the id of a node in another cluster that has addressed this node as its
+//!   member.
+//! * `order` holds a takeover (a manual failover to this node) or a rejoin as JSON, from its
+//!   acceptance until it is carried out.
+//! * `superseded` describes, as JSON, the node that has taken over without this node.
+//! * `before-rejoin-N.sqlite` and `lost-writes-N.sqlite` hold the data that this node had before it
+//!   rejoined a cluster.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -17,36 +21,41 @@ use crate::storage::durable;
 use crate::util::advice::advice;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
-/// Name prefix of the file that gets the data of a node which a takeover has left out.
+/// Name prefix of the file that saves the data of a node which a takeover has left out.
 pub(super) const BEFORE_REJOIN: &str = "before-rejoin-";
-/// The same for a node that has acknowledged writes which its cluster has lost.
+/// Name prefix of the file that saves the data of a node whose acknowledged writes the cluster has
+/// lost.
 pub(super) const LOST_WRITES: &str = "lost-writes-";
 const ORDER: &str = "order";
 pub(in crate::node) const SUPERSEDED: &str = "superseded";
 
+/// A recovery command that the node has accepted, and carries out at its next start.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(in crate::node) enum RecoveryOrder {
     Takeover {
+        /// The random name of the new timeline, the series of database states that the takeover
+        /// begins.
         history: String,
-        /// The node was ignoring a leader that lacked its committed entries.
+        /// Whether the node was ignoring a leader that did not have its committed entries.
         #[serde(default)]
         ends_fork: bool,
     },
-    /// It stays until the node is a member, because the flags may name no node to join.
+    /// This order stays on disk until the node is a member, because the flags may not specify a
+    /// node to join.
     Rejoin {
         id: String,
-        /// The incarnation whose data is put aside.
+        /// The incarnation (the random name of a data directory) whose data is moved aside.
         incarnation: String,
         cluster: String,
         /// The Raft address to join.
         address: String,
-        /// The name of the file in the data directory that gets the data.
+        /// The name of the file in the data directory that receives the old data.
         file: String,
-        /// The cluster still has the old incarnation as a member.
+        /// Whether the cluster still has the old incarnation as a member.
         #[serde(default)]
         is_listed: bool,
-        /// Describes the committed writes of this node that the cluster lacks.
+        /// Describes the committed writes of this node that the cluster does not have.
         #[serde(default)]
         loss: Option<String>,
     },
@@ -60,18 +69,20 @@ pub(in crate::node) struct Successor {
     pub(super) address: String,
     /// The term at which its timeline begins.
     pub(super) since: Term,
-    /// Its timeline, and those that this has replaced.
+    /// Its timeline, and the timelines that this timeline has replaced.
     pub(super) histories: Vec<String>,
-    /// The timelines have diverged: both nodes took over. Only the operator knows whose data
-    /// counts.
+    /// Whether both nodes took over, so that the timelines have diverged. Only the operator can
+    /// decide whose data to keep.
     pub(super) is_rival: bool,
-    /// Its cluster has removed the node of this side's takeover, which is therefore void.
+    /// Whether its cluster has removed the node that took over on this side, which makes that
+    /// takeover void.
     #[serde(default)]
     pub(super) has_removed: bool,
 }
 
 impl Successor {
-    /// The node then stays fenced after a restart while its successor is off.
+    /// Writes the `superseded` file, so that this node still refuses writes after a restart even if
+    /// the successor is down.
     pub(super) fn write(&self, directory: &Path) {
         let text = json!(self).to_string();
         if let Err(error) = durable::replace(&directory.join(SUPERSEDED), text.as_bytes()) {
@@ -111,13 +122,15 @@ pub(in crate::node) fn successor(directory: &Path) -> io::Result<Option<Successo
     read_json(&directory.join(SUPERSEDED))
 }
 
-/// Keeps a restart from serving before the node `caller` has called again.
+/// Records that the node `caller` has claimed this node as a member, so that a restart does not
+/// begin to serve before `caller` has had time to call again.
 pub(super) fn note_claim(directory: &Path, caller: &str) {
     if let Err(error) = fs::write(directory.join(CLAIMED), caller) {
         log::warn!("the next start must learn again that node {caller} calls this one: {error}");
     }
 }
 
+/// Reads and removes the `claimed` file. Returns the id of the claiming node.
 pub(super) fn take_claim(directory: &Path) -> Option<String> {
     let caller = fs::read_to_string(directory.join(CLAIMED)).ok()?;
     fs::remove_file(directory.join(CLAIMED)).ok().map(|()| caller)
@@ -145,7 +158,8 @@ pub(super) fn unused_path(directory: &Path, prefix: &str) -> io::Result<PathBuf>
     paths.find(|path| !fs::is_present(path)).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 
-/// Keeps the description of a loss for `lost_writes`. The alarm does not depend on it.
+/// Stores the description of a loss next to `file`, for `lost_writes`. A failure is only logged,
+/// because the alarm does not depend on the description.
 pub(super) fn note_loss(file: &Path, loss: &str) {
     if let Err(error) = durable::replace(&file.with_extension("txt"), format!("{loss} ").as_bytes())
     {
@@ -153,7 +167,8 @@ pub(super) fn note_loss(file: &Path, loss: &str) {
     }
 }
 
-/// Describes a file with writes that the cluster has lost, as long as there is one.
+/// Returns the text of the alarm about lost writes, as long as `directory` has a file with such
+/// writes.
 pub(super) fn lost_writes(directory: &Path) -> Option<String> {
     let names = fs::read_dir(directory).ok()?.flatten();
     let names = names.filter_map(|file| file.file_name().into_string().ok());
@@ -170,7 +185,7 @@ pub(super) fn lost_writes(directory: &Path) -> Option<String> {
     ))
 }
 
-/// Returns the Raft address that this node is to rejoin, if it is.
+/// Returns the Raft address to join, if a rejoin is pending.
 pub(in crate::node) fn rejoins_at(directory: &Path) -> io::Result<Option<String>> {
     let Some(RecoveryOrder::Rejoin { address, .. }) = order(directory)? else { return Ok(None) };
     Ok(Some(address))

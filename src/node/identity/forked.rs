@@ -1,4 +1,8 @@
 //! Decides from the answers of other nodes which side of a fork must rejoin. It does no I/O.
+//!
+//! In a fork, members have committed different entries at the same index, usually because data
+//! directories were restored from disk images. The nodes on one side must save their data and
+//! rejoin the other side. A node does so automatically only if its own side cannot have a majority.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +11,9 @@ use crate::node::joining::info::NodeInfo;
 use crate::util::advice::advice;
 
 impl NodeFacts {
-    /// A leader on the other side of a fork. If it does not list this node, for example because the
-    /// node joined after the images were taken, no Raft message reveals that fork.
+    /// Returns a leader on the other side of a fork, if one has answered. No Raft message reveals
+    /// the fork if that leader does not list this node, for example because the node joined after
+    /// the disk images were taken.
     pub(super) fn forked_leader<'a>(&self, answers: &'a PeerAnswers) -> Option<&'a NodeInfo> {
         self.in_same_cluster(answers).find(|info| {
             info.leads()
@@ -19,7 +24,8 @@ impl NodeFacts {
     }
 
     /// Whether the voters on this node's side of the fork may still be a majority. The majority of
-    /// `leader` proves nothing then: its image may be from a time when it was the only voter.
+    /// `leader` proves nothing in that case, because its disk image may date from a time when it
+    /// was the only voter.
     pub(super) fn may_outvote(&self, answers: &PeerAnswers, leader: &NodeInfo) -> bool {
         // A sole voter stops leading when it meets such a leader, so it has nothing to wait for.
         // After a manual recovery, the operator has chosen the leader's side.

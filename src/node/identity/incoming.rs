@@ -1,7 +1,12 @@
-//! Pure functions that decide how a node reacts to the calls `info` and `recall`.
+//! Pure functions that decide how a node reacts to the `info` and `recall` calls of other nodes.
 //!
-//! `recall` needs the permission of a voter's `join`. Whoever has that could also join this node
-//! and lead it, so the call grants nothing new.
+//! A member that has lost its disk may bootstrap a cluster of its own by mistake. Its old cluster
+//! then *claims* it: an `info` call addresses it as a member. With `recall`, the old leader asks it
+//! to reset and rejoin. An `info` call can also announce a *takeover*, a manual failover to the
+//! caller.
+//!
+//! `recall` requires the same permission as a voter's `join`. A caller with that permission could
+//! also join this node's cluster and lead it, so the call grants nothing new.
 
 use super::facts::LocalData;
 use crate::node::cluster::membership::{Member, Membership, is_address};
@@ -12,8 +17,9 @@ use crate::node::settings::ClusterSettings;
 /// What an `info` call reveals to the called node.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PeerNotice<'a> {
-    /// The node at this Raft address says that it has taken over. It may have moved or have been
-    /// removed, so the membership may lack the address. The next poll checks the statement there.
+    /// The node at this Raft address announces that it has taken over. It may have moved or been
+    /// removed, so the membership may not have the address. The next poll of `monitor` verifies the
+    /// announcement at that address.
     Takeover { address: &'a str },
     /// Node `from` of another cluster expects its member `to` at this node's address.
     Claim { from: &'a str, to: &'a str },
@@ -36,15 +42,16 @@ pub(super) fn read_notice<'a>(
     if membership.members.is_empty() {
         return None;
     }
-    // A superseded caller has old data, and a backup that was restored here may be newer.
+    // A caller that a takeover has left out has old data, and a backup that was restored here may
+    // be newer.
     if question.superseded && local_data != LocalData::Empty {
         return None;
     }
     Some(PeerNotice::Claim { from: question.from.as_deref()?, to: question.to.as_deref()? })
 }
 
-/// Whether this node gives up its cluster for that of the calling leader. `is_claimed` says that
-/// another cluster has called this node as its member.
+/// Whether this node gives up its cluster for that of the calling leader. `is_claimed` is true if
+/// another cluster has addressed this node as its member.
 pub(super) fn accepts_recall(
     request: &MemberRequest,
     own: &Member,
@@ -67,7 +74,8 @@ pub(super) fn accepts_recall(
     is_claimed || was_left_out
 }
 
-/// The error for the clients of a node that `caller` claims. A node with data keeps serving.
+/// Returns the error for the clients of a node that `caller` claims, or `None` if the node has been
+/// written to and so keeps serving.
 pub(super) fn claimed_node_error(caller: &str, local_data: LocalData) -> Option<String> {
     let (state, way_out) = match local_data {
         LocalData::Written => return None,

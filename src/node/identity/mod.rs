@@ -1,27 +1,35 @@
-//! Cluster identity: decides which cluster a node is in, at startup and then on a timer.
+//! Cluster identity: decides which cluster a node belongs to, at startup and then periodically.
+//!
+//! Raft does not cover a node whose disk was wiped or cloned, or a cluster that an operator has
+//! split by a manual failover. This module detects those cases by sending the `info` call to other
+//! nodes. It uses these terms:
 //!
 //! * A *wiped member* has lost its disk. Without `-join` it bootstraps a second cluster by mistake.
-//!   Its old cluster *claims* it by calling it by its id, and the leader then *recalls* it.
+//!   Its old cluster *claims* it by addressing it with its node id, and the leader then *recalls*
+//!   it, which makes it reset and rejoin.
 //! * A *clone* runs from a copy of another node's data directory.
-//! * An *incarnation* identifies a data directory. A wipe changes it, and a clone shares it.
-//! * A node is *bound* if its identity file names a cluster.
-//! * A node has *diverged* if the leader lacks entries that the node has committed.
-//! * A *takeover* lets one survivor continue without a majority. It begins a new timeline, and the
-//!   other members are *superseded*. Stored and sent JSON calls a timeline `history`.
+//! * An *incarnation* is the random name of a data directory. A wipe changes it, and a clone shares
+//!   it.
+//! * A node is *bound* if its identity file specifies a cluster.
+//! * A node has *diverged* if the leader does not have entries that the node has committed. The two
+//!   are then on different sides of a *fork*.
+//! * A *takeover* lets one survivor continue without a majority. It begins a new *timeline* (a
+//!   named series of database states), and the other members are *superseded*. JSON on disk and on
+//!   the wire calls a timeline `history`.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `facts` | what a node knows of itself, as one value |
+//! | `facts` | a node's own state, as one value |
 //! | `decide` | pure: the action that follows from the facts, the flags and the peers' answers |
-//! | `incoming` | pure: the reaction to another node's `info` or `recall` |
-//! | `startup`, `monitor` | asking the peers and acting, before the node runs and while it runs |
+//! | `incoming` | pure: the reaction to another node's `info` or `recall` call |
+//! | `startup`, `monitor` | query the peers and act, before the node runs and while it runs |
 //! | `commands`, `rules` | `takeover` and `rejoin`: accepting them, and the pure checks |
 //! | `removal` | pure: whether a takeover is void, because its node had been removed |
-//! | `stalemate` | pure: why the voters that answer cannot elect a leader |
+//! | `stalemate` | pure: why the responding voters cannot elect a leader |
 //! | `forked` | pure: whether a leader is on the other side of a fork, and which side rejoins |
 //! | `files` | the state on disk |
 //!
-//! `joining` gets a node into the cluster once it is decided that it joins one.
+//! Once it is decided that a node joins a cluster, `joining` does the rest.
 
 mod commands;
 mod decide;

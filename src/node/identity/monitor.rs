@@ -1,7 +1,12 @@
 //! Keeps checking that a running node is in the right cluster.
 //!
-//! This file gathers the facts, calls the peers and acts. The decisions are in `decide` for the
-//! node's own polls, and in `incoming` for the calls of other nodes.
+//! The `joining` thread polls the monitor, which gathers the node's state, calls the peers and
+//! acts. The decisions are made in `decide` for the node's own polls, and in `incoming` for calls
+//! from other nodes.
+//!
+//! A *takeover* is a manual failover to one surviving node, which supersedes the other members. A
+//! cluster *claims* a member that has lost its disk by addressing it with its node id, and the
+//! leader then *recalls* it, which makes it reset and rejoin.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -31,29 +36,31 @@ use crate::os::{self, lock};
 use crate::transport::Own;
 use crate::transport::id_of;
 
-/// Interval between questions to nodes that are not members. They may be gone for good.
+/// Interval between calls to nodes that are not members, and that may be gone permanently.
 const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);
 
-/// How long a claim from before the start counts. A claimant that still runs repeats it meanwhile.
+/// How long a claim from before the start stays valid. A claimant that is still running repeats the
+/// claim within this time.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(6);
 
 /// Interval between two errors about a second cluster, so that they cannot fill the disk.
 const REPORT_EVERY: Duration = Duration::from_mins(1);
 
-/// An error says why an order was dropped. The node then starts as it was.
+/// The result of a takeover or rejoin at startup. An error is the reason why the command was
+/// abandoned, in which case the node starts unchanged.
 pub(crate) type RecoveryOutcome = Result<(), StartError>;
 
-/// What the process around a node knows and can do.
+/// Callbacks into the server process that hosts the node.
 pub(crate) struct ProcessHooks {
-    /// Makes it stop the node and start again.
+    /// Stops the node and restarts the process.
     pub(crate) restart: Box<dyn Fn() + Send + Sync>,
-    /// Tells its supervisor why the node no longer serves.
+    /// Reports to the process's supervisor why the node no longer serves.
     pub(crate) report: fn(&str),
-    /// Says why a restart would fail, if it would.
+    /// Returns the reason why a restart would fail, if it would.
     pub(crate) restart_error: fn() -> Option<String>,
-    /// The flags that a leader should have, and that this process lacks.
+    /// Returns the flags that a leader should have, and that this process was started without.
     pub(crate) lacking_flags: Box<dyn Fn() -> Vec<&'static str> + Send + Sync>,
-    /// The outcome of the order that this start has carried out.
+    /// The outcome of the takeover or rejoin that this start has carried out, if any.
     pub(crate) outcome: Option<RecoveryOutcome>,
 }
 
@@ -65,16 +72,18 @@ pub(crate) struct IdentityMonitor {
     pub(in crate::node) settings: Settings,
     pub(in crate::node) join_state: JoinState,
     pub(in crate::node) caller: Arc<dyn PeerCaller + Send>,
-    /// A node inside another program has none.
+    /// Unset if the node is embedded in another program.
     pub(in crate::node) process: OnceLock<ProcessHooks>,
+    /// Whether a takeover or rejoin has been accepted, and awaits the restart.
     pub(super) is_ordered: Mutex<bool>,
-    /// The Raft address of a node that has said that it has taken over.
+    /// The Raft address of a node that has announced a takeover.
     announced_takeover: Mutex<Option<String>>,
-    /// The Raft address of the leader that this node ignores. An image may be older than that node.
+    /// The Raft address of the leader that this node ignores because their logs have forked. If
+    /// this node runs from an old disk image, its membership may not list that leader.
     ignored_leader: Mutex<Option<String>>,
     /// Why the voters cannot elect a leader, as of the last poll.
     stalemate: Mutex<Option<String>>,
-    /// The node that had called this one as its member before the start, and the time of the start.
+    /// The id of the node that claimed this node before the start, and the time of the start.
     claimed_before: Option<(String, Instant)>,
 }
 
@@ -108,7 +117,8 @@ impl IdentityMonitor {
         }
     }
 
-    /// Asks the other nodes if there is a reason to, and acts. A healthy cluster makes no call.
+    /// Queries the other nodes if there is a reason to, and acts on the answers. A healthy cluster
+    /// makes no calls.
     pub(in crate::node) fn poll(&self, poll_state: &mut PollState) {
         if let Err(why) = self.rejoin_if_diverged() {
             poll_state.warnings.log(format!("this node cannot rejoin its cluster: {why}"));
@@ -126,7 +136,7 @@ impl IdentityMonitor {
             *lock(&self.stalemate) = None;
             return;
         }
-        // Nothing is lost: the node that has taken over repeats its announcement.
+        // Clearing the announcement is safe, because the node that has taken over repeats it.
         *lock(&self.announced_takeover) = None;
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
         let answers = self.ask_others(&facts);
@@ -164,12 +174,13 @@ impl IdentityMonitor {
         }
     }
 
-    /// Says why no leader will be elected and what to do, if waiting cannot help.
+    /// Explains why no leader will be elected and what to do, if waiting cannot help.
     pub(crate) fn stalemate(&self) -> Option<String> {
         if self.shared.consensus.has_leader() { None } else { lock(&self.stalemate).clone() }
     }
 
-    /// A removed box of an older release does not stop by itself.
+    /// Returns a finding (a problem to report to the operator) if a removed node has taken over and
+    /// still accepts writes. Such a node does not stop by itself if it runs an older release.
     pub(crate) fn removed_box(&self) -> Option<Finding> {
         let (node, seen_at) = lock(&self.join_state.void_takeover).clone()?;
         let text = format!(
@@ -197,6 +208,8 @@ impl IdentityMonitor {
         facts.ask(&addresses, &*self.caller)
     }
 
+    /// Whether a follower is not responding to this leader or, on any other node, whether no leader
+    /// has been heard for an election timeout.
     pub(in crate::node) fn has_silent_peer(&self) -> bool {
         let consensus = &self.shared.consensus;
         if consensus.is_leading() {
@@ -206,6 +219,7 @@ impl IdentityMonitor {
         consensus.leader_silent_for().is_none_or(|silence| silence > timeout)
     }
 
+    /// Asks each of `nodes`, which have lost their data, to reset and rejoin this cluster.
     fn recall(&self, facts: &NodeFacts, nodes: PeerAnswers, warnings: &mut WarnOnce) {
         for (address, info) in nodes {
             let id = &info.member.id;
@@ -242,7 +256,8 @@ impl IdentityMonitor {
         if !incoming::accepts_recall(&request, own, flags, self.local_data(), is_claimed) {
             return Err(CallRefusal::NotRecallable);
         }
-        // No write may arrive between this answer and the restart.
+        // Refuse clients from now on, because no write may arrive between this answer and the
+        // restart.
         self.own.complain_of_cluster(&leader.id, &own.id);
         self.join_state.identity().recall(&leader.raft_address)?;
         let why = format!("the cluster at {} calls it as its member", leader.raft_address);
@@ -254,7 +269,8 @@ impl IdentityMonitor {
     pub(in crate::node) fn note_info_call(&self, question: &Value) {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
         let question = InfoQuestion::from_json(question);
-        // A leader keeps asking a member that does not answer its heartbeats.
+        // A leader keeps sending `info` to a member that does not answer its heartbeats, which
+        // reveals the leader's address.
         if self.shared.divergence.get().is_some_and(|it| question.from == Some(it.leader))
             && question.cluster.as_ref() == Some(&membership.cluster)
         {
@@ -269,13 +285,14 @@ impl IdentityMonitor {
         }
     }
 
-    /// The error for all clients, if this node is a wiped member of another cluster.
+    /// Returns the error for all clients, if this node is a member of another cluster that has lost
+    /// its disk.
     pub(crate) fn wiped_member_error(&self) -> Option<String> {
         let caller = self.claimant()?;
         incoming::claimed_node_error(caller, self.local_data())
     }
 
-    /// The id of the node of another cluster that calls this one as its member.
+    /// Returns the id of the node in another cluster that claims this node as its member, if any.
     fn claimant(&self) -> Option<&str> {
         if let Some(id) = self.own.missed_by() {
             return Some(id);
@@ -284,11 +301,12 @@ impl IdentityMonitor {
         if os::since(*started_at) < CLAIM_LIFETIME { Some(id) } else { None }
     }
 
-    /// Records that the database is a backup, which a cluster with later writes may replace.
+    /// Records that the database holds only a restored backup, which a cluster with later writes
+    /// may replace.
     pub(crate) fn note_restored(&self) {
         let Self { shared, own, .. } = self;
         let changed = shared.writer.disk().changed;
-        // No client has written through this node yet, but another leader may have taken writes.
+        // No client has written through this node yet, but another leader may have accepted writes.
         let is_own = shared.consensus.is_leading()
             && changed.term == shared.consensus.with_raft(|view| view.term);
         if (is_own || shared.consensus.with_raft(|view| view.membership.is_only(own.id())))
@@ -307,6 +325,7 @@ impl IdentityMonitor {
             && fs::metadata(self.readers.path()).is_ok_and(is_small)
     }
 
+    /// Returns what this node would lose by a reset. Returns `Written` if that is not known yet.
     pub(in crate::node) fn local_data(&self) -> LocalData {
         let shared = &self.shared;
         let is_member = shared.consensus.with_raft(|it| !it.membership.members.is_empty());
@@ -352,7 +371,7 @@ impl IdentityMonitor {
 pub(in crate::node) struct PollState {
     asked_at: Option<Instant>,
     reported_at: Option<Instant>,
-    /// The last poll has let another node go first.
+    /// Whether the last poll postponed a reset, so that another empty node could reset first.
     has_yielded: bool,
     has_noted_claim: bool,
     warnings: WarnOnce,

@@ -1,6 +1,9 @@
-//! Decides whether the node of a takeover had been removed from its cluster. It does no I/O.
+//! Decides whether the node that made a takeover had been removed from its cluster before. It does
+//! no I/O.
 //!
-//! Such a takeover is void. The members ignore it, and its own side stops.
+//! A takeover is a manual failover to one node, and normally makes the other members stop accepting
+//! writes. A removed node must not be able to stop a healthy cluster, so its takeover is *void*:
+//! the members ignore it, and the side that took over stops instead.
 
 use super::facts::{NodeFacts, PeerAnswers};
 use super::files::Successor;
@@ -9,7 +12,9 @@ use crate::node::joining::info::NodeInfo;
 use crate::raft::NodeId;
 
 impl Takeover {
-    /// The Raft id of its node. For an older release, it is known only if that node `reports` it.
+    /// Returns the Raft id of the node that took over. Older releases do not record that node's
+    /// incarnation (the second part of the id), so the id is then known only if `reporter` is that
+    /// node.
     fn node_id(&self, reports: &Member) -> Option<NodeId> {
         if self.fork.incarnation.is_empty() {
             return (reports.id == self.node).then(|| reports.node_id());
@@ -19,7 +24,7 @@ impl Takeover {
 }
 
 impl NodeFacts {
-    /// Judges the takeover of another side, which this node `reports`.
+    /// Whether another side's takeover is void. `reporter` is the peer that has reported it.
     pub(super) fn is_void(
         &self,
         takeover: &Takeover,
@@ -27,8 +32,10 @@ impl NodeFacts {
         answers: &PeerAnswers,
     ) -> bool {
         let (own, Some(node)) = (&self.membership, takeover.node_id(reports)) else { return false };
-        // Older releases record no removal. A node alone may run from an image of before that node
-        // joined, and have a later log all the same.
+        // Older releases record no removals, so infer the removal if this node's log is later than
+        // the branch point and its membership does not list the node. Do not infer it on a lone
+        // node, which may run from a disk image taken before that node joined, and still have a
+        // later log.
         let is_known_absent = (own.voters() > 1 || self.on_same_timeline(answers).next().is_some())
             && own.timeline() == takeover.fork.history
             && self.last > takeover.fork.last
@@ -38,7 +45,7 @@ impl NodeFacts {
             || self.witness(takeover, &node, answers).is_some()
     }
 
-    /// The node of a void takeover whose side has not stopped.
+    /// Returns the Raft id of a node whose takeover is void, but whose side has not stopped.
     pub(super) fn running_void_takeover(&self, answers: &PeerAnswers) -> Option<NodeId> {
         self.in_same_cluster(answers).filter(|info| !info.superseded).find_map(|info| {
             let takeover =
@@ -47,7 +54,8 @@ impl NodeFacts {
         })
     }
 
-    /// The answer that shows this side's takeover to be void.
+    /// If this side's own takeover is void, returns the cluster that has removed its node, and the
+    /// answer that shows the removal.
     pub(super) fn cluster_that_has_removed<'a>(
         &self,
         answers: &'a PeerAnswers,
@@ -65,7 +73,8 @@ impl NodeFacts {
         Some((successor, info))
     }
 
-    /// A node of a working cluster that has removed `node`, and has not gone on from its takeover.
+    /// Finds a peer that shows the takeover to be void: its cluster has a leader, has removed
+    /// `node`, and does not continue from the takeover.
     fn witness<'a>(
         &self,
         takeover: &Takeover,

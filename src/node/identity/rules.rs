@@ -1,5 +1,13 @@
 //! Pure functions that decide from the other nodes' answers whether to allow a takeover or a
 //! rejoin.
+//!
+//! A *takeover* is a manual failover: one node continues as a cluster of its own, on a new
+//! *timeline* (a named series of database states). It is refused while the responding voters can
+//! elect a leader, or if a responding member has a better log. A *rejoin* brings a member that the
+//! takeover left out into the new cluster, and needs that cluster to have a leader.
+//!
+//! `commands` runs the checks when the operator asks, and `startup` repeats the takeover check
+//! after the restart.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -60,7 +68,7 @@ pub(crate) enum RecoveryRefusal {
     NoLeader(String),
     #[error("the voters that share its history may still outvote node {0}")]
     MayOutvote(String),
-    /// The error of an order that this start has dropped.
+    /// The error from a takeover or rejoin that this start has abandoned.
     #[error("{0}")]
     Failed(String),
     #[error("{0}")]
@@ -68,11 +76,12 @@ pub(crate) enum RecoveryRefusal {
 }
 
 impl NodeFacts {
-    /// The takeover that an answer tells of, if it has left this node out.
+    /// Returns the takeover that a peer reports in `info`, if it has left this node out.
     pub(super) fn foreign_takeover<'a>(&self, info: &'a NodeInfo) -> Option<&'a Takeover> {
         let own = &self.membership;
         let takeover = info.takeover.as_ref().filter(|it| own.is_foreign(&it.history))?;
-        // A later recovery by `peers.json` goes on with its timeline, and outranks the takeover.
+        // A later recovery by `peers.json` keeps the name of the old timeline, and outranks the
+        // takeover.
         (takeover.since >= own.since || !self.is_replaced_by(takeover)).then_some(takeover)
     }
 
@@ -80,12 +89,15 @@ impl NodeFacts {
         takeover.replaces.iter().any(|history| history == self.membership.timeline())
     }
 
-    /// The answer that tells of the latest takeover without this node.
+    /// Returns the node that has superseded this node, and the answer that reports it. That is the
+    /// node of the latest takeover without this node or, if this side's own takeover is void, a
+    /// node of the cluster that has removed it.
     pub(super) fn successor_in<'a>(
         &self,
         answers: &'a PeerAnswers,
     ) -> Option<(Successor, &'a NodeInfo)> {
-        // A new member reads old memberships while it catches up. None of them lists it.
+        // A new member applies old memberships while it catches up. None of them lists it, but that
+        // does not mean that it was left out.
         self.listed()?;
         if let Some(found) = self.cluster_that_has_removed(answers) {
             return Some(found);
@@ -102,7 +114,8 @@ impl NodeFacts {
         Some((successor, info))
     }
 
-    /// Of the nodes that report this takeover, prefers one that knows a leader. A rejoin needs it.
+    /// Returns the latest valid takeover that has left this node out. Among the peers that report
+    /// it, prefers a peer that knows a leader, because a rejoin needs the leader's address.
     fn latest_foreign_takeover<'a>(
         &self,
         answers: &'a PeerAnswers,
@@ -127,7 +140,7 @@ impl NodeFacts {
             .filter(|it| self.entry_of(&it.member).is_some() && self.foreign_takeover(it).is_none())
     }
 
-    /// A member that has committed entries which this node lacks.
+    /// Returns a member that has committed entries which this node does not have.
     pub(super) fn member_with_other_commits<'a>(
         &self,
         answers: &'a PeerAnswers,
@@ -136,7 +149,8 @@ impl NodeFacts {
         members.find(|info| self.log.history.lacks(info.log_summary().committed))
     }
 
-    /// The voters whose logs this node cannot compare with its own.
+    /// Counts the voters that have not answered on this timeline, and whose logs therefore cannot
+    /// be compared with this node's.
     pub(super) fn silent_voters(&self, answers: &PeerAnswers) -> usize {
         let answering = self.on_same_timeline(answers).map(|info| &info.member).chain([&self.own]);
         self.membership.voters() - self.count_voters(answering)
@@ -148,6 +162,7 @@ impl NodeFacts {
     }
 }
 
+/// Checks that this node may take over.
 pub(super) fn check_takeover(
     facts: &NodeFacts,
     answers: &PeerAnswers,
@@ -166,12 +181,13 @@ pub(super) fn check_takeover(
     if facts.membership.members.len() == 1 && !is_out {
         return Err(RecoveryRefusal::Alone);
     }
-    // The members may have changed since this node last heard of them.
+    // Also look for a leader, because the membership may have changed since this node last saw it.
     let has_leader = facts.on_same_timeline(answers).any(NodeInfo::leads);
     if has_leader || facts.can_elect(&facts.electors(answers, is_out)) {
         return Err(RecoveryRefusal::Majority);
     }
-    // After a fork, a newer log is no better if it lacks committed entries that this one has.
+    // After a fork (members have committed different entries at one index), a newer log is no
+    // better if it is missing committed entries that this node has.
     let committed = facts.on_same_timeline(answers).map(|info| info.log_summary().committed);
     let mut held: Vec<_> = committed.chain([facts.log.committed]).collect();
     held.retain(|point| !facts.log.history.lacks(*point));
@@ -187,7 +203,8 @@ pub(super) fn check_takeover(
     }
 }
 
-/// Says what a takeover does and what it may lose. The log is known to lack `lacking` entries.
+/// Describes what a takeover does and what it may lose. `missing` is the number of committed
+/// entries that this node is known not to have.
 pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking: u64) -> String {
     let id = &facts.own.id;
     let others = facts.membership.members.keys().chain(facts.successor.iter().map(|it| &it.node));

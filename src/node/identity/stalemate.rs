@@ -1,4 +1,9 @@
-//! Explains why a majority of the voters answers and still elects no leader. It does no I/O.
+//! Explains why a majority of the voters responds and still elects no leader. It does no I/O.
+//!
+//! This usually happens after a data directory was restored from a disk image, so that the voters'
+//! logs have forked or are missing committed entries. The election is evaluated on the log
+//! summaries in the peers' `info` answers. If no candidate can win, the message recommends a
+//! takeover (a manual failover) on one node, and a rejoin on the others.
 
 use std::cmp::Reverse;
 
@@ -9,7 +14,8 @@ use crate::raft::{Elector, LogSummary};
 use crate::util::advice::advice;
 
 impl NodeFacts {
-    /// The voters that answer and take part in elections, including this node unless it `is_out`.
+    /// Returns the voters that respond and take part in elections, sorted by id. This node is
+    /// included unless a takeover has superseded it.
     pub(super) fn electors<'a>(
         &'a self,
         answers: &'a PeerAnswers,
@@ -20,7 +26,8 @@ impl NodeFacts {
             .filter(|info| !info.superseded && !self.is_outdated(info))
             .map(|info| (&info.member, info.log_summary(), info.in_doubt));
         let own = (!is_out).then(|| (&self.own, self.log.clone(), self.is_in_doubt));
-        // A node in doubt does not vote while any voter is silent.
+        // A node that may have lost log entries or its vote does not vote while any voter is
+        // unresponsive.
         let all_answer = self.silent_voters(answers) == 0;
         let mut electors: Vec<(&Member, Elector)> = Vec::new();
         for (member, log, is_in_doubt) in others.chain(own) {
@@ -44,7 +51,7 @@ impl NodeFacts {
         info.log.is_none() && self.membership.tagging.contains(&info.member.node_id())
     }
 
-    /// Says why this node will get no leader and what to do, if waiting cannot help.
+    /// Explains why this node will get no leader and what to do, if waiting cannot help.
     pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
         let electors = self.electors(answers, false);
         let mut members = self.on_same_timeline(answers);
@@ -71,7 +78,7 @@ impl NodeFacts {
         let logs: Vec<&LogSummary> = electors.iter().map(|(_, elector)| &elector.log).collect();
         let furthest =
             logs.iter().map(|log| log.committed).max_by_key(|point| point.entry.index)?;
-        // Every node must recommend the same one, so ties go to the lowest id.
+        // All nodes must recommend the same node, so ties go to the lowest id.
         let (kept, _) = electors
             .iter()
             .filter(|(_, elector)| !elector.log.history.lacks(furthest))

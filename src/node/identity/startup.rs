@@ -1,8 +1,12 @@
-//! Checks the cluster identity before the node runs. No write can arrive meanwhile, and two
-//! starting nodes cannot both reset to join each other.
+//! Checks which cluster a node belongs to, before the node runs.
 //!
-//! A recorded takeover or rejoin is carried out then too. Every step of it can be repeated, so the
-//! start after a crash completes it.
+//! `decide` chooses the action, such as to bootstrap, to join, or to *reset*: to move an unused
+//! data directory aside in order to join another cluster. At this stage no write can arrive, and
+//! two starting nodes cannot both reset to join each other.
+//!
+//! A pending `RecoveryOrder` is also carried out here: a *takeover* (this node continues as a
+//! cluster of its own) or a *rejoin* (it saves its data and joins the node that took over). Every
+//! step is idempotent, so the start after a crash completes the order.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,7 +32,8 @@ use crate::raft::EntryId;
 use crate::storage::lock::DirectoryLock;
 use crate::util::advice::advice;
 
-/// Returns the directory to start with: this one, or an empty one in its place.
+/// Opens the data directory. If the node must reset, its files are moved aside first, and the
+/// result is an empty directory.
 pub(in crate::node) fn open(
     settings: &Settings,
     caller: &dyn PeerCaller,
@@ -82,7 +87,9 @@ pub(in crate::node) fn reset_if_unused(settings: &Settings) -> Result<(), StartE
     }
 }
 
-/// A start waits for silent nodes. So it asks only if the node could do harm before its first poll.
+/// Queries the peers if necessary, and decides. A query makes the start wait for unresponsive
+/// nodes, so it is made only if this node could do harm before its first poll: as the only voter,
+/// or as a possible clone at a new address.
 fn ask_and_decide(
     facts: &NodeFacts,
     settings: &Settings,
@@ -95,6 +102,8 @@ fn ask_and_decide(
     decide(facts, &settings.cluster, &answers)
 }
 
+/// Moves the node's files aside. The new identity file keeps the address of a cluster that has
+/// asked the node to rejoin.
 fn reset(plan: StartPlan, why: &str, settings: &Settings) -> Result<(), StartError> {
     let recalled = plan.identity.recalled().map(str::to_owned);
     plan.reset(settings, why)?;
@@ -145,7 +154,9 @@ impl NodeFacts {
     }
 }
 
-/// Carries out the order, if there is one. After an error the node must not start.
+/// Carries out the pending takeover or rejoin, and returns `None` if there is none. After an outer
+/// error the node must not start. An inner error means that the order was abandoned, and the node
+/// starts unchanged.
 pub(in crate::node) fn run_recovery_order(
     settings: &Settings,
     caller: &dyn PeerCaller,
@@ -180,10 +191,12 @@ pub(in crate::node) fn run_recovery_order(
                 if let Some(loss) = loss {
                     files::note_loss(&file, &loss);
                 }
-                // A node that is bound to a cluster founds none, whatever its flags say.
+                // A node whose identity file specifies a cluster never founds another, regardless
+                // of its flags.
                 let mut new = DataDirectory::open(&Settings { id: Some(id), ..settings.clone() })?;
                 if is_listed && new.identity.cluster().is_none() {
-                    // A leader lets only a node that names no cluster take the place of a member.
+                    // A leader lets a node replace a member only if the node does not specify a
+                    // cluster.
                     new.identity.recall(&address).map_err(start_error)?;
                 } else {
                     new.identity.bind(&cluster).map_err(start_error)?;
@@ -198,7 +211,9 @@ pub(in crate::node) fn run_recovery_order(
     Ok(Some(outcome))
 }
 
-/// Returns the membership of this node alone, unless the others have come back meanwhile.
+/// Returns the membership after a takeover, with this node alone on the new timeline `history`. The
+/// inner error is a refusal, for example because the other members have come back since the command
+/// was accepted.
 fn alone(
     plan: &StartPlan,
     history: String,
@@ -217,7 +232,8 @@ fn alone(
     let diverged = facts.successor_in(&answers).map(|(diverged, _)| diverged);
     let ends_fork = ends_fork || facts.member_with_other_commits(&answers).is_some();
     let NodeFacts { own, membership: known, successor, last, .. } = facts;
-    // A takeover that knows of another one outranks it.
+    // A takeover starts in a later term than any other takeover that it knows of, and so outranks
+    // it.
     let outranked = || successor.iter().chain(&diverged);
     let term = outranked().fold(plan.term(), |term, it| term.max(it.since));
     let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced_timelines());
@@ -240,7 +256,9 @@ fn alone(
     Ok(Ok(Membership { since, takeover, removed: known.removed, ..alone }))
 }
 
-/// Writes the data of this `incarnation` to `file`, and then empties the directory.
+/// Saves the database in `file`, and then empties the directory. Does nothing if the directory no
+/// longer has this `incarnation` (its random name), which means that an earlier start has emptied
+/// it.
 fn export_and_clear(
     folder: &Path,
     incarnation: &str,
@@ -251,7 +269,7 @@ fn export_and_clear(
     if identity.is_none_or(|identity| identity.incarnation != incarnation) {
         return Ok(Ok(()));
     }
-    // After a crash it is not known whether the file has everything.
+    // If the file exists, a crash interrupted an earlier attempt, and the file may be incomplete.
     let saved = if fs::is_present(file) {
         Ok(false)
     } else {

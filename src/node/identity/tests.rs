@@ -1,4 +1,5 @@
-//! Tests of the pure functions. The simulation of whole nodes tests the rest.
+//! Tests of the pure decisions on cluster identity: takeovers, resets and recalls. The simulation
+//! of whole nodes tests the rest.
 
 use serde_json::json;
 
@@ -23,7 +24,7 @@ fn member(id: &str) -> Member {
     serde_json::from_value(fields).unwrap()
 }
 
-/// The view of the first of these members.
+/// Returns the facts of the node `ids[0]` in a cluster with the members `ids`.
 fn view(ids: &[&str]) -> NodeFacts {
     let members = ids.iter().map(|id| ((*id).to_owned(), member(id))).collect();
     let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
@@ -105,7 +106,7 @@ fn writes_are_called_safe_only_if_the_silent_voters_are_no_majority() {
     assert!(takeover_warning(&view(&["replica", "b"]), &vec![], 7).contains("at least 7"));
 }
 
-/// The answer of a node that is a cluster of its own.
+/// Returns the `info` answer of a single-node cluster.
 fn single_node(id: &str, local_data: LocalData) -> NodeInfo {
     let member = Member { incarnation: format!("of {id}"), ..member(id) };
     let (unused, restored) =

@@ -1,11 +1,14 @@
 //! Forms a new cluster from nodes that have no membership yet (`-bootstrap-expect`).
 //!
 //! Each node polls the addresses it knows. When the expected number of nodes (itself included)
-//! respond in one round and none has a membership, the node with the smallest id is the founder.
-//! The others wait while the founder:
+//! respond in one round and none has a membership, the node with the smallest id is the *founder*.
+//! A node *binds* itself to a cluster by writing the cluster's name to its identity file. The
+//! others wait while the founder:
 //!
-//! 1. durably binds itself to a cluster named after its own incarnation;
-//! 2. asks the others to bind themselves durably, and continues only when all have;
+//! 1. durably binds itself to a cluster named after its own incarnation (the random name of its
+//!    data directory);
+//! 2. *claims* the others, that is, asks them to bind themselves durably, and continues only when
+//!    all have done so;
 //! 3. writes the first log entry, which lists them all as voters.
 //!
 //! # Why two clusters cannot form
@@ -15,36 +18,37 @@
 //! clusters would therefore need two disjoint sets of the expected size, which means that too many
 //! nodes were started. A node that has a membership reports its cluster, and the caller joins it
 //! instead of founding another. A restarted node keeps its binding. A node that lost its disk
-//! counts as new and is asked again. The cluster name depends only on the founder, so a crashed
+//! counts as new and is claimed again. The cluster name depends only on the founder, so a crashed
 //! founder can resume even if another node was replaced.
 //!
-//! A node that has seen a cluster records that durably. It neither founds another nor accepts a
-//! claim, because the first may only be switched off.
+//! A node that has seen a cluster records that durably. It then neither founds another cluster nor
+//! accepts a claim, because the first cluster may merely be switched off.
 //!
-//! # Unused clusters of one
+//! # Unused single-node clusters
 //!
 //! A node that is alone and was never written to gives up its cluster when it restarts with these
-//! flags (see `identity`), so it does not count as seen. It is joined only if no other cluster
-//! answers and no node is missing, because the missing one may have the data.
+//! flags (see `identity`), so such a cluster does not count as seen. It is joined only if no other
+//! cluster answers and no node is missing, because a missing node may have the data.
 //!
-//! # Attempts that fail
+//! # Failed attempts
 //!
 //! A claim may fail, a node with a smaller id may arrive, and two nodes that see different peers
-//! may act as founders at once. So a founder drops its binding in every round in which it cannot
-//! go on. This is safe because only it could have written its cluster's first entry, and its log is
-//! empty. Nodes bound to that cluster see that the founder gave up, and do the same.
+//! may act as founders concurrently. A founder therefore drops its binding in every round in which
+//! it cannot continue. This is safe because only the founder could have written its cluster's first
+//! entry, and its log is empty. Nodes bound to that cluster see that the founder gave up, and drop
+//! their bindings too.
 //!
-//! The founder may try again under the same name, and then claims every node anew. So a node keeps
-//! its binding if it has accepted a claim since its poll began.
+//! The founder may try again under the same name, and then claims every node again. For that
+//! reason, a node keeps its binding if it has accepted a claim since its poll began.
 //!
 //! If a founder is lost permanently between steps 2 and 3, the other nodes stay bound to a cluster
 //! that never existed. They hold no data, and log what the operator must do.
 //!
 //! # Discovered nodes
 //!
-//! A discovery service may list twice the expected number, or more. So the founder binds every
-//! voter that responds, and they must be a majority of the list. Two founders that see a common
-//! node, or the same list, then need the same node, and only one gets it.
+//! A discovery service may list twice the expected number of nodes, or more. The founder therefore
+//! claims every voter that responds, and those voters must be a majority of the list. Two founders
+//! that see a common node, or the same list, then need the same node, and only one founder gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +69,7 @@ pub(super) enum RoundOutcome {
     Done,
     /// Join the existing cluster through one of these Raft addresses.
     Join(Vec<String>),
-    /// No cluster exists yet. The reason is for the log.
+    /// This node must keep waiting. The error is the reason, for logging.
     Waits(JoinError),
 }
 
@@ -119,17 +123,20 @@ struct BootstrapPoll {
     binding: Option<ClusterBinding>,
     /// Voters without a membership, by incarnation: one node may respond at several addresses.
     found: BTreeMap<String, Member>,
-    /// The Raft ids of those that understand the cluster state.
+    /// The Raft ids of the candidates that support the cluster state (replicated users and
+    /// settings).
     upgraded: BTreeSet<String>,
     /// The cluster that each incarnation is bound to.
     bound: BTreeMap<String, Option<String>>,
-    /// The response and the address of each node with a membership that is not unused.
+    /// The response and the address of each node that is in a cluster, except for unused
+    /// single-node clusters.
     in_cluster: Vec<(NodeInfo, String)>,
-    /// The address of each unused cluster of one, by incarnation.
+    /// The address of each unused single-node cluster, by incarnation.
     unused: BTreeMap<String, String>,
-    /// The listed addresses that are silent while fewer nodes than expected respond.
+    /// The listed addresses that did not respond. Empty if at least the expected number of nodes
+    /// responded.
     missing: Vec<String>,
-    /// Whether the node votes, for each address that responded.
+    /// Whether the node is a voter, for each address that responded.
     votes: BTreeMap<String, bool>,
 }
 
@@ -167,7 +174,9 @@ impl BootstrapPoll {
         poll
     }
 
-    /// Counts IPv6 addresses apart, because a node is often listed twice but listens once.
+    /// Whether more of the `listed` addresses answered as voters than did not answer. IPv4 and IPv6
+    /// addresses are counted separately, because a node is often listed with both but listens on
+    /// only one.
     fn has_majority_of(&self, listed: &[String]) -> bool {
         [false, true].into_iter().any(|is_v6| {
             let family = listed.iter().filter(|address| address.starts_with('[') == is_v6);
@@ -176,7 +185,8 @@ impl BootstrapPoll {
         })
     }
 
-    /// Returns the initial voters if this node is to claim them, or else what it waits for.
+    /// Returns the initial voters if this node is to claim them, or else the reason why it must
+    /// wait.
     fn voters(&self, expected: usize, own: &Member) -> Result<Vec<Member>, JoinError> {
         let voters = founders(expected, self.found.values().cloned().collect())?;
         if voters[0].incarnation != own.incarnation {
@@ -197,7 +207,7 @@ impl BootstrapPoll {
         Ok(voters)
     }
 
-    /// Claims the `voters` if there are any and no cluster exists. Otherwise joins or waits.
+    /// Founds the cluster if `voters` is `Ok` and no cluster exists. Otherwise joins or waits.
     fn act(&self, voters: Result<Vec<Member>, JoinError>, node: BootstrapNode<'_>) -> RoundOutcome {
         self.try_act(voters, node).unwrap_or_else(RoundOutcome::Waits)
     }
@@ -245,16 +255,19 @@ impl BootstrapPoll {
         Ok(())
     }
 
-    /// Whether the founder of `cluster` has given up, in a round in which this node claims nobody.
+    /// Whether the founder of `cluster` has given up. Valid only in a round in which this node
+    /// claims no other node, because its own attempt counts as given up.
     fn is_given_up(&self, cluster: &str, own: &Member) -> bool {
         let exists =
             self.in_cluster.iter().any(|(info, _)| info.cluster.as_deref() == Some(cluster));
-        // A cluster is named after its founder.
+        // A cluster is named after its founder's incarnation, so this looks up the founder's
+        // binding.
         let is_dropped = self.bound.get(cluster).is_some_and(|now| now.as_deref() != Some(cluster));
         !exists && (cluster == own.incarnation || is_dropped)
     }
 
-    /// Lists all nodes of one cluster, because a removed or isolated one cannot admit this node.
+    /// Chooses a cluster to join, and lists all of its nodes, because a removed or isolated node
+    /// cannot admit this node. Nodes that know a leader come first.
     fn join(&self, join_state: &JoinState) -> RoundOutcome {
         let cluster = join_state.cluster().or_else(|| self.in_cluster.first()?.0.cluster.clone());
         let mut nodes: Vec<_> =

@@ -1,24 +1,29 @@
-//! Handles small JSON calls between nodes, under `/node/`.
+//! Handles the small JSON calls under `/node/` with which nodes form, join and leave a cluster.
 //!
 //! | call | request | response |
 //! |---|---|---|
 //! | `join` | `{"member":{..},"cluster":"...","known":false,"left":false}` | `{"cluster":"..."}`, or `{"leader":"host:port"}` |
 //! | `notify` | as `join`; announces the caller | as `info` |
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
-//! | `recall` | as `claim`; takes back a member that has lost its disk (see `identity`) | `{}` |
+//! | `recall` | as `claim`; asks a member that lost its disk to rejoin (see `identity`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty, or what the caller knows (see `identity`) | an [`NodeInfo`] |
+//! | `info` | empty, or the caller's own state (see `identity`) | a [`NodeInfo`] |
 //!
-//! From release 0.5.0 on, `join` has `"upgraded":true`. Its response names the version of the
-//! cluster's `settings`, if there are any.
+//! An *incarnation* is the random name of a node's data directory. A *clone* is a node that runs
+//! from a copy of another node's directory, and so shares its incarnation. A node is *bound* to the
+//! cluster that its identity file specifies.
 //!
-//! More calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
-//! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
-//! which lists the backups and the age of the latest. `neighbours` handles `greet`, and
-//! `priorities` handles `rank`. `refill` has `offer`, `delta` and `ticket`.
+//! From release 0.5.0 on, `join` has `"upgraded":true`, and its response includes the version of
+//! the cluster's `settings`, if there are any.
 //!
-//! Absent values are omitted, and an error is a text message. The listener authorizes the caller,
-//! so this module trusts the request. The leader decides on membership (see `changes`).
+//! Other modules handle further calls. `scrub::compare` handles `digest`. `scrub::repair` handles
+//! `state` and `body`, which request the whole database or a detached body (an entry's payload that
+//! is stored outside the log). A higher layer handles `backups`, which lists the backups and the
+//! age of the latest. `neighbours` handles `greet`, `priorities` handles `rank`, and `refill`
+//! handles `offer`, `delta` and `ticket`.
+//!
+//! Absent values are omitted, and an error is a text message. The listener authorises the caller,
+//! so this module trusts the request. The leader decides on membership (see `cluster::changes`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +52,8 @@ const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
 /// Limit on remembered addresses. Further nodes have to send `notify` again.
 const NOTICES_MAX: usize = 256;
 
-/// The node operations that calls and joining need.
+/// The operations on the local node that the call handlers and the joining logic need. Tests
+/// substitute a fake.
 pub(in crate::node) trait JoinHost {
     /// Returns the current membership, which is empty until this node has joined a cluster.
     fn membership(&self) -> Membership;
@@ -67,7 +73,7 @@ pub(in crate::node) trait JoinHost {
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn set_cluster(&self, cluster: &str);
 
-    /// Returns what the node at `address` says about itself within a short time.
+    /// Calls `info` at `address` with a short timeout. Returns `None` if there is no answer.
     fn info_at(&self, _address: &str) -> Option<NodeInfo> {
         None
     }
@@ -94,27 +100,30 @@ pub(in crate::node) trait JoinHost {
         LocalData::Written
     }
 
-    /// The error for all clients, if this node is a wiped member of another cluster.
+    /// Returns the error for all clients, if this node is a member of another cluster that has lost
+    /// its disk.
     fn wiped_member_error(&self) -> Option<String> {
         None
     }
 
-    /// Whether nodes are found by discovery. An address then says nothing about who has it.
+    /// Whether nodes are found by a discovery service. An address then does not identify a node,
+    /// because addresses get reused.
     fn is_discovered(&self) -> bool {
         false
     }
 
-    /// Whether `init` or `join` has set this node up. Its `-join` is then nobody's order.
+    /// Whether the `init` or `join` command has set this node up. Its `-join` list is then
+    /// generated, and not an explicit request from the operator.
     fn is_set_up(&self) -> bool {
         false
     }
 
-    /// Whether this node may have lost entries or a vote.
+    /// Whether this node may have lost log entries or its vote.
     fn is_in_doubt(&self) -> bool {
         false
     }
 
-    /// Whether another node has taken over without this one.
+    /// Whether another node has taken over (by a manual failover) without this node.
     fn is_superseded(&self) -> bool {
         false
     }
@@ -125,18 +134,19 @@ pub(in crate::node) trait PeerCaller: Sync {
     /// Calls the node at `address`. An error is that node's message or a transport failure.
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError>;
 
-    /// Calls `info`, and waits only briefly.
+    /// Calls `info` with a short timeout. Returns `None` on any failure.
     fn ask(&self, address: &str, question: &Value) -> Option<NodeInfo> {
         NodeInfo::from_json(&self.call(address, "info", question).ok()?)
     }
 
-    /// Whether the host of `address` has an IP address now.
+    /// Whether the host name in `address` currently resolves to an IP address.
     fn resolves(&self, _address: &str) -> bool {
         true
     }
 }
 
-/// This node's binding to a cluster at one moment.
+/// A snapshot of this node's binding to a cluster. `bind_count` shows whether the binding has been
+/// renewed since.
 pub(super) struct ClusterBinding {
     pub(super) cluster: String,
     bind_count: u64,
@@ -150,9 +160,10 @@ pub(in crate::node) struct JoinState {
     bind_count: AtomicU64,
     notices: Mutex<BTreeMap<String, Instant>>,
     routes: Mutex<PeerRoutes>,
-    /// What to do about a member that has other keys than this node.
+    /// Instructions for the operator, if a member has different keys than this node.
     pub(in crate::node) key_advice: Mutex<Option<String>>,
-    /// The removed node that was last seen to write after a takeover, and when.
+    /// The removed node that was last seen accepting writes after a takeover (manual failover), and
+    /// when it was seen.
     pub(in crate::node) void_takeover: Mutex<Option<(NodeId, Instant)>>,
 }
 
@@ -168,7 +179,7 @@ impl JoinState {
         &self.own
     }
 
-    /// Locks the identity, to read or record a fact. Only `bind` and `unbind` may set the
+    /// Locks the identity file for reading or updating. Only `bind` and `unbind` may set the
     /// cluster.
     pub(in crate::node) fn identity(&self) -> MutexGuard<'_, IdentityFile> {
         lock(&self.identity)
@@ -217,7 +228,8 @@ impl JoinState {
         lock(&self.identity).recalled().map(str::to_owned)
     }
 
-    /// Fails if this node has ever found a cluster, which may only be switched off now.
+    /// Fails if this node has ever found a cluster. It must not help to found another, because that
+    /// cluster may merely be switched off.
     pub(super) fn check_unseen(&self) -> Result<(), ClusterSeen> {
         let address = lock(&self.identity).seen().map(str::to_owned);
         address.map_or(Ok(()), |address| Err(ClusterSeen { id: self.own.id.clone(), address }))
@@ -243,7 +255,7 @@ impl JoinState {
         }
     }
 
-    /// Returns what identifies this node in a call.
+    /// Returns the request fields that identify this node in a call.
     pub(in crate::node) fn introduction(&self) -> MemberRequest {
         let request = MemberRequest::new(self.own.clone());
         MemberRequest { cluster: self.cluster(), upgraded: true, ..request }
@@ -275,16 +287,17 @@ pub(in crate::node) fn answer(
 /// Records the address that a caller announces, unless the caller is a clone.
 fn note_caller(member: &Member, own: &Member, host: &dyn JoinHost) -> Result<(), CloneConflict> {
     clones::check_caller(member, host)?;
-    // Only a leader can tell a stale clone, and it passes a true move on through the log.
+    // Only a leader can detect a stale clone, so a follower with a leader accepts a new address
+    // only from that leader. It learns of other moves through the log.
     if host.leader().is_none_or(|leader| leader == member.id || leader == own.id) {
         host.note_address(member);
     }
     Ok(())
 }
 
-/// Adds a node to the cluster. A node that sets `known` believes it is a member and only updates
-/// its addresses. It is refused if it has been removed, unless it `left` by itself. A former
-/// member never takes its id back from a successor.
+/// Adds a node to the cluster. A node that sets `known` believes that it is a member, and only
+/// updates its addresses. It is refused if it has been removed, unless it `left` voluntarily. A
+/// former member never regains its id from the node that has replaced it.
 fn join(
     question: &Value,
     join_state: &JoinState,
@@ -297,7 +310,8 @@ fn join(
         return Err(CallRefusal::WipedMember(why));
     }
     if let Err(conflict) = note_caller(&member, join_state.own(), host) {
-        // The refusal stops the caller, and a follower may list an outdated address.
+        // This refusal stops the caller, so only the leader may send it. A follower may list an
+        // outdated address.
         if host.leader().as_ref() != Some(&join_state.own().id) {
             return redirect(host);
         }
@@ -305,7 +319,8 @@ fn join(
         return Err(CallRefusal::CloneConflict(conflict));
     }
     let membership = host.membership();
-    // A member of another cluster was not removed from this one, and may hold the last copy.
+    // A member of another cluster must not be told that it was removed from this cluster, because
+    // it may hold the last copy of its data.
     let is_foreign = cluster.as_ref().is_some_and(|it| *it != membership.cluster);
     if was_listed && is_foreign && !membership.members.is_empty() {
         return Err(CallRefusal::OtherCluster);
@@ -339,8 +354,8 @@ fn join(
     })
 }
 
-/// Removes the calling member, unless another incarnation has taken over its id. The response says
-/// whether the caller was `absent` from the membership already.
+/// Removes the calling member, unless another incarnation has taken over its id. The response
+/// reports whether the caller was `absent` from the membership already.
 fn leave(question: &Value, host: &dyn JoinHost) -> Result<MemberAnswer, CallRefusal> {
     let member = MemberRequest::from_json(question)?.member;
     let known = host.membership().members.get(&member.id).cloned();
@@ -402,7 +417,8 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
     let membership = host.membership();
     let leader = host.leader().and_then(|leader| membership.members.get(&leader));
     let local_data = host.local_data();
-    // An older release may have removed it, and has not recorded that.
+    // Also report a removed node that has taken over, because an older release may have removed it
+    // without recording the removal.
     let void = lock(&join_state.void_takeover).clone().map(|(node, _)| node);
     json!(NodeInfo {
         member: join_state.own().clone(),

@@ -1,4 +1,6 @@
-//! The `clocks` thread asks the peers for their time. `node::clocks` judges the answers.
+//! The `clocks` thread, which periodically asks the peers for their time.
+//!
+//! `node::clocks` evaluates the answers. A node whose clock is wrong avoids becoming the leader.
 
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ impl Neighbours {
             let answers = ask_all(questions.collect(), &*self.handle.inner.monitor.caller);
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
-            // they found it wrong.
+            // the last comparison showed it to be wrong.
             let is_only_voter = !peers.values().any(|peer| peer.is_voter || peer.is_joining);
             let is_wrong = !peers.is_empty() && self.handle.inner.shared.is_clock_wrong();
             if is_compared || (is_only_voter && !is_wrong) {
@@ -45,7 +47,8 @@ impl Neighbours {
                 let is_complete = is_compared && answers.len() == peers.len();
                 last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }
-            // A single node checks often, because that is free and peers may join.
+            // A node without answers checks again soon, because that costs a single node nothing,
+            // and peers may join.
             wait = if is_compared { clocks::COMPARE_EVERY } else { clocks::FIRST_COMPARE_EVERY };
         }
     }

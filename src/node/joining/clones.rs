@@ -1,16 +1,19 @@
-//! Tells a member that has moved from a clone: a node that runs on a copy of its data directory.
+//! Distinguishes a member that has moved from a *clone*, a node that runs on a copy of a member's
+//! data directory.
 //!
-//! Both show a known incarnation at a new address. Two nodes must not vote as one, so one stops:
+//! Both present a known incarnation (the random name of a data directory) at a new address. Two
+//! nodes must not vote under one identity, so one of them has to stop:
 //!
-//! | at the listed address | the log at the new address | who is the member |
+//! | at the listed address | the log at the new address | the member is at |
 //! |---|---|---|
-//! | anything | lacks entries that the member has confirmed | the listed one, even if it is off |
-//! | the same incarnation | is not newer than that one's | the listed one |
-//! | the same incarnation | is newer (Raft paper, 5.4.1) | the new one |
-//! | nobody, or another node | anything else | the new one |
+//! | anything | misses entries that the member has confirmed | the listed address, even if down |
+//! | the same incarnation | is not newer than the other log | the listed address |
+//! | the same incarnation | is newer (Raft paper, 5.4.1) | the new address |
+//! | no node, or another node | anything else | the new address |
 //!
-//! Only the leader knows what a member has confirmed, and only since its election. A clone that a
-//! later leader admits gets all committed entries from it, like any member that lags.
+//! Only the leader knows which entries a member has confirmed, and only since its election. If a
+//! later leader admits a clone, the clone gets all committed entries from it, like any lagging
+//! member.
 
 use super::calls::JoinHost;
 use super::error::{CLONE_WORDS, CloneConflict, JoinError, STATUS_CLONE, STATUS_REFUSED};
@@ -18,15 +21,17 @@ use super::info::{LastEntry, NodeInfo};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::transport::CallError;
 
-/// Fails if the calling `member` is a clone that must not take the place of the listed one.
+/// Fails if the calling `member` is a clone that must not replace the listed member.
 pub(super) fn check_caller(member: &Member, host: &dyn JoinHost) -> Result<(), CloneConflict> {
     let membership = host.membership();
     let Some(listed) = listed_elsewhere(member, &membership) else { return Ok(()) };
-    // A true member may confirm more at any time, so its log is asked for afterwards.
+    // Read the confirmed index before asking for the end of the log, because a real member may
+    // confirm more entries at any time.
     let confirmed = host.confirmed(&member.id);
     let last = || {
         let info = host.info_at(&member.raft_address)?;
-        // A member that knows of its loss fetches the entries before it votes.
+        // A member that knows that it has lost entries is exempt, because it fetches them before it
+        // votes.
         if info.member == *member && !info.in_doubt { info.last } else { None }
     };
     if confirmed > 0 && last().is_some_and(|(_, index)| index < confirmed) {
@@ -45,7 +50,7 @@ pub(in crate::node) fn check(
     info_at: impl FnOnce(&str) -> Option<NodeInfo>,
 ) -> Result<(), CloneConflict> {
     let holder = listed_elsewhere(member, membership).and_then(|one| info_at(&one.raft_address));
-    // A node that has moved may still answer at its old address, and then names the new one.
+    // A node that has moved may still answer at its old address, but then reports the new address.
     let Some(holder) = holder.filter(|holder| is_clone(&holder.member, member)) else {
         return Ok(());
     };
@@ -56,7 +61,7 @@ pub(in crate::node) fn check(
     Err(CloneConflict::Running { id, listed, other: member.raft_address.clone() })
 }
 
-/// Whether the leader has refused this node as a clone.
+/// Whether `error` means that the leader has refused this node as a clone.
 pub(in crate::node) fn is_refusal(why: &JoinError) -> bool {
     let JoinError::Call(CallError::Refused { status, text }) = why else { return false };
     match *status {

@@ -1,9 +1,10 @@
-//! Finds the cluster through a discovery service, in place of `-join`.
+//! Finds the cluster through a discovery service, instead of `-join`.
 //!
-//! A service only suggests addresses. The node asks each for its cluster before it joins there,
-//! because addresses get reused and two clusters may share a name.
+//! A service only suggests addresses. The node asks each address for its cluster before it joins
+//! there, because addresses get reused and two clusters may share a name.
 //!
-//! A store such as etcd holds one key, through which the cluster is founded and found:
+//! A service either lists nodes (`List`), or is a store such as etcd (`Register`). A store holds
+//! one key, through which the first node founds the cluster and later nodes find it:
 //!
 //! ```text
 //! {"id":"1","api_addr":"a:4001","addr":"a:4002","cluster":"9a3e...","nodes":{"1":"a:4002"}}
@@ -13,10 +14,13 @@
 //!
 //! # Why two clusters do not form
 //!
-//! * A new voter creates the key by compare-and-set, with its incarnation as `cluster`. It founds
-//!   the cluster when it *reads* that name, so a lost response or a crash changes nothing.
-//! * No node takes over the key of another cluster. That cluster may only be switched off.
-//! * A running cluster writes a deleted key again, and a new voter leaves it time for that.
+//! * A new voter creates the key by compare-and-set, with its incarnation (the random name of its
+//!   data directory) as `cluster`. It founds the cluster only when it *reads* that name back, so a
+//!   lost response or a crash does no harm.
+//! * No node takes over the key of another cluster, because that cluster may merely be switched
+//!   off.
+//! * A running cluster recreates a deleted key, and a new voter waits long enough for that to
+//!   happen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -50,7 +54,7 @@ pub enum Discovery {
 }
 
 impl Discovery {
-    /// The Raft addresses that the service suggests now.
+    /// Returns the Raft addresses that the service currently suggests.
     pub(in crate::node) fn addresses(&self) -> Result<Vec<String>, JoinError> {
         match self {
             Self::List(list) => list.addresses().map_err(JoinError::Service),
@@ -64,20 +68,21 @@ impl Discovery {
 
 /// A service that lists nodes.
 pub trait List: Send + Sync {
-    /// Looks up the Raft addresses anew. They may include this node's.
+    /// Looks up the current Raft addresses. They may include this node's.
     fn addresses(&self) -> Result<Vec<String>, String>;
 }
 
 /// One key in a linearizable store.
 pub trait Register: Send + Sync {
-    /// Describes the key for the log.
+    /// Returns a description of the key for log messages.
     fn name(&self) -> String;
 
-    /// Returns the revision and the value, or `None` if the store says that there is no such key.
+    /// Returns the revision and the value, or `None` if the store reports that there is no such
+    /// key.
     fn read(&self) -> Result<Option<(u64, Vec<u8>)>, String>;
 
-    /// Writes the value if the key still has this revision; 0 stands for no key. Only the next
-    /// read tells whether it did.
+    /// Writes the value if the key still has this revision, where 0 means that the key does not
+    /// exist. `Ok` does not imply that the value was written; only the next read shows that.
     fn swap(&self, revision: u64, value: &[u8]) -> Result<(), String>;
 }
 
@@ -171,7 +176,8 @@ impl Joiner<'_> {
         Ok(addresses)
     }
 
-    /// Returns the cluster of another node. Fails if it has none, or not the `wanted` one.
+    /// Returns the cluster of the node at `address`. Fails if the node has no cluster, or is not in
+    /// the `wanted` cluster.
     fn cluster_at(&self, address: &str, wanted: Option<&str>) -> Result<String, JoinError> {
         let answer = self.caller.call(address, "info", &Value::Null)?;
         let info = NodeInfo::from_json(&answer).filter(|info| {
@@ -184,7 +190,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// Makes one attempt to join or found the cluster. An error says what the node waits for.
+    /// Makes one attempt to join or found the cluster. An error describes what the node is waiting
+    /// for.
     pub(super) fn join_by_key(
         &self,
         register: &dyn Register,
@@ -231,7 +238,7 @@ pub(super) struct DiscoveryRecord {
     http_address: String,
     #[serde(rename = "addr")]
     raft_address: String,
-    /// rqlite omits it.
+    /// The cluster id. rqlite omits it.
     cluster: Option<String>,
     /// The Raft addresses of the voters, by id.
     nodes: BTreeMap<String, String>,
@@ -286,7 +293,8 @@ impl DiscoveryRecord {
     }
 }
 
-/// The time from which this node may create the key, if every read until then finds none.
+/// The time from which this node may create the key, provided that every read until then finds no
+/// key.
 #[derive(Default)]
 pub(super) struct KeyCreationDelay(pub(super) Option<Instant>);
 
@@ -309,8 +317,9 @@ pub(super) fn keep_registered(
     }
 }
 
-/// Corrects the key. A member without a leader corrects only its own address, so that the voters
-/// find each other after all of them have moved.
+/// Updates the key if it is missing or outdated. This is the leader's job. A member without a
+/// leader corrects only its own address, so that the voters find each other after all of them have
+/// moved.
 pub(super) fn refresh_key(
     register: &dyn Register,
     own: &Member,

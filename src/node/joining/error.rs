@@ -1,4 +1,8 @@
-//! The errors of joining, bootstrapping and leaving, grouped by what happens next.
+//! The errors of joining, bootstrapping and leaving a cluster.
+//!
+//! There is one type for each consequence: a `JoinError` is retried, a `FatalJoinError` ends the
+//! process, a `CallRefusal` is sent to the calling node, and a `LeaveError` does not prevent the
+//! shutdown.
 
 use std::io;
 use std::time::Duration;
@@ -7,17 +11,17 @@ use crate::node::cluster::identity_file::IdentityError;
 use crate::node::requests::MemberError;
 use crate::transport::CallError;
 
-/// An attempt has failed. The node logs why and tries again.
+/// A failed attempt to join or found a cluster. The node logs the error and tries again.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum JoinError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The error of `JoinAs`.
+    /// An error from the `JoinAs` callback, which supplies the credentials for joining.
     #[error("{0}")]
     Credentials(String),
-    /// The error of a `List` or a `Register`.
+    /// An error from the discovery service (a `List` or a `Register`).
     #[error("{0}")]
     Service(String),
     #[error("the node is stopping")]
@@ -42,7 +46,7 @@ pub(in crate::node) enum JoinError {
     NoClusterAt(String),
     #[error("the node at {0} belongs to another cluster")]
     OtherClusterAt(String),
-    /// A new node cannot know whose data it is meant to hold.
+    /// A new node cannot know which cluster's data it is meant to hold.
     #[error(
         "discovery finds more than one cluster: give each its own name, or pick one with -join"
     )]
@@ -73,7 +77,7 @@ pub(in crate::node) enum JoinError {
     #[error(transparent)]
     ClusterSeen(#[from] ClusterSeen),
 
-    // The key of a `Register`.
+    // Discovery through a key in a store (`Register`).
     #[error("{0} does not exist")]
     NoKey(String),
     #[error("{0} does not exist; this node creates it in {1:?}")]
@@ -89,7 +93,7 @@ pub(in crate::node) enum JoinError {
     ForeignKey { key: String, address: String },
 }
 
-/// A node that knows of a cluster takes no part in founding another.
+/// The refusal of a node that has seen a cluster to take part in founding another.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "node {id} has seen a cluster at {address} and founds no second one: start the nodes of that \
@@ -100,17 +104,17 @@ pub(in crate::node) struct ClusterSeen {
     pub(super) address: String,
 }
 
-/// The HTTP status of a refused call that has no code of its own.
+/// The HTTP status of a refused call that has no more specific status.
 pub(super) const STATUS_REFUSED: u16 = 409;
 
-/// The HTTP status that tells a caller that it is a clone. Releases up to 0.4.0 treat it like any
-/// other refusal.
+/// The HTTP status with which a caller is refused as a clone. Releases up to 0.4.0 treat it like
+/// any other refusal.
 pub(super) const STATUS_CLONE: u16 = 423;
 
 /// Releases up to 0.4.0 recognise the refusal of a clone by these words, so they must not change.
 pub(super) const CLONE_WORDS: &str = "two nodes run from copies of one data directory";
 
-/// Why a node counts as a clone; see `clones`.
+/// Why a node counts as a clone, which runs from a copy of a member's data directory; see `clones`.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum CloneConflict {
     #[error(
@@ -127,7 +131,7 @@ pub(in crate::node) enum CloneConflict {
     Stale { id: String, listed: String, other: String },
 }
 
-/// The node gives up, and the process ends.
+/// An error after which the node gives up, and the process exits.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum FatalJoinError {
     #[error("clustering failure: failed to join cluster: failed to join cluster")]
@@ -191,7 +195,7 @@ impl CallRefusal {
     }
 }
 
-/// The node stops all the same, and may still be a member.
+/// A failure to leave the cluster at shutdown. The node stops anyway, and may still be a member.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum LeaveError {
     #[error("leader not found")]

@@ -1,4 +1,8 @@
-//! The call `info`: what a node tells other nodes about itself.
+//! The request and response of the `info` call, with which a node reports its state to other nodes.
+//!
+//! Nodes use the call to find a cluster, and to check that they are in the right one (see
+//! `identity`). A *takeover* is a manual failover to one surviving node, and begins a new
+//! *timeline* (a named series of database states).
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -9,27 +13,27 @@ use crate::raft::{EntryId, History, Index, LogSummary, NodeId, Point, Term};
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
 pub(in crate::node) type LastEntry = (Term, Index);
 
-/// What the caller of `info` knows; see `identity`. A mere probe says nothing.
+/// The request of `info`, which describes the caller. A plain probe leaves all fields empty.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(in crate::node) struct InfoQuestion {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) cluster: Option<String>,
-    /// Its Raft address.
+    /// The caller's Raft address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) raft: Option<String>,
-    /// Its timeline, if a takeover began that.
+    /// The caller's timeline, if a takeover began it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) history: Option<String>,
-    /// Another node has taken over without it.
+    /// Whether another node has taken over without the caller.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) superseded: bool,
-    /// Its id, if it calls a member of its cluster.
+    /// The caller's id, if it is calling a member of its cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) from: Option<String>,
-    /// The id of that member.
+    /// The id of the member that the caller expects at this address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) to: Option<String>,
-    /// The called node is to answer only after a majority has confirmed that it leads.
+    /// Whether the called node must answer only after a majority has confirmed its leadership.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) confirm_lead: bool,
 }
@@ -44,13 +48,13 @@ impl InfoQuestion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct NodeInfo {
     pub(in crate::node) member: Member,
-    /// The cluster it belongs to, or has promised to belong to.
+    /// The cluster that the node belongs to, or has promised to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) cluster: Option<String>,
     /// The leader's Raft address, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) leader: Option<String>,
-    /// The number of members it knows; 0 before it has joined.
+    /// The number of members that the node knows, which is 0 before it has joined.
     pub(in crate::node) members: u64,
     /// See `Membership::removed`. Older versions omit it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -58,35 +62,36 @@ pub(in crate::node) struct NodeInfo {
     pub(in crate::node) version: String,
     /// See `Membership::since`. Older versions omit it.
     pub(in crate::node) since: Option<Term>,
-    /// Its clock, in Unix milliseconds. Older versions omit it.
+    /// The node's clock, in Unix milliseconds. Older versions omit it.
     pub(in crate::node) time: Option<i64>,
-    /// The end of its log. Older versions omit it.
+    /// The last entry of the node's log. Older versions omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) last: Option<LastEntry>,
-    /// Its cluster was never written to. Older versions omit it.
+    /// Whether the node's cluster was never written to. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) unused: bool,
-    /// It holds nothing but a backup that it has restored. Older versions omit it.
+    /// Whether the node holds nothing but a backup that it has restored. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) restored: bool,
-    /// The takeover that began its timeline.
+    /// The takeover that began the node's timeline, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
-    /// Another node has taken over without it.
+    /// Whether another node has taken over without this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) superseded: bool,
-    /// It may have lost entries or a vote. Older versions omit it.
+    /// Whether the node may have lost log entries or its vote. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) in_doubt: bool,
-    /// It understands the cluster state. Older versions omit it.
+    /// Whether the node supports the cluster state (replicated users, settings and locks). Older
+    /// versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
-    /// Releases up to 0.6.0 omit it.
+    /// A summary of the node's log, for detecting forks. Releases up to 0.6.0 omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) log: Option<LogInfo>,
 }
 
-/// A [`LogSummary`] as it is sent.
+/// The wire format of a [`LogSummary`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct LogInfo {
     leaderships: String,
@@ -123,7 +128,7 @@ fn entry_id((term, index): LastEntry) -> EntryId {
 }
 
 impl NodeInfo {
-    /// Of an older release, only the end of the log is known.
+    /// Returns the summary of the node's log. For an older release, it has only the last entry.
     pub(in crate::node) fn log_summary(&self) -> LogSummary {
         self.log.as_ref().and_then(LogInfo::summary).unwrap_or_else(|| {
             LogSummary::new(History::starting_at(entry_id(self.last.unwrap_or_default())), 0)

@@ -1,10 +1,11 @@
-//! The file `left`, which says that this node asked to leave its cluster when it stopped.
+//! Leaving the cluster at shutdown, and the marker file `left` that records it.
 //!
-//! Such a node joins again at its next start. A node that somebody else removed does not. The file
-//! is written before the request, because the response may be lost. It is removed if the response
-//! shows that the request changed nothing.
+//! A node that left voluntarily joins again at its next start, whereas a node that was removed by
+//! an operator or the leader does not. The file distinguishes the two cases. It is written before
+//! the request, because the response may be lost, and is removed if the response shows that the
+//! request changed nothing.
 //!
-//! The file is empty, unless the node had another role than its flags give it. It then holds
+//! The file is empty, unless the node had a different role than its flags specify. It then holds
 //! `voter` or `replica`, so that a restart does not undo `promote` or `demote`.
 
 use std::path::{Path, PathBuf};
@@ -28,11 +29,12 @@ pub(in crate::node) fn path(directory: &Path) -> PathBuf {
     directory.join("left")
 }
 
+/// The state of the file `left`.
 pub(in crate::node) struct LeaveMarker {
     path: PathBuf,
-    /// An earlier run wrote the file, and this run has neither joined nor begun to leave.
+    /// True if an earlier run wrote the file, and this run has neither joined nor begun to leave.
     is_returning: Mutex<bool>,
-    /// Whether the file said at the start that this node votes.
+    /// The role that the file held at startup: true for a voter, false for a replica.
     role: Option<bool>,
 }
 
@@ -47,7 +49,7 @@ impl LeaveMarker {
         Self { is_returning: Mutex::new(fs::is_present(&path)), role, path }
     }
 
-    /// Whether this node returns as a voter, if its flags do not decide that.
+    /// Returns whether this node rejoins as a voter, or `None` if its flags decide the role.
     pub(super) fn role(&self) -> Option<bool> {
         if self.is_returning() { self.role } else { None }
     }
@@ -96,7 +98,7 @@ impl LeaveMarker {
         Err(why)
     }
 
-    /// Removes the file of an earlier run.
+    /// Removes the file of an earlier run, once the node is a member again.
     pub(super) fn end(&self) {
         let mut is_returning = lock(&self.is_returning);
         if std::mem::take(&mut *is_returning) {

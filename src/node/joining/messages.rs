@@ -6,25 +6,30 @@ use serde_json::Value;
 use super::error::{CallRefusal, JoinError};
 use crate::node::cluster::membership::Member;
 
-/// Identifies the calling node, and says what it wants.
+/// A request that identifies the calling node.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct MemberRequest {
     pub(in crate::node) member: Member,
+    /// The caller's cluster, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) cluster: Option<String>,
+    /// Whether the caller believes that it is a member, and only wants to update its addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) known: bool,
+    /// Whether the caller left the cluster voluntarily at its last shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) left: bool,
+    /// Whether the caller supports the cluster state (replicated users, settings and locks).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
-    /// The incarnation of the called node.
+    /// The incarnation (the random name of the data directory) of the called node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) to: Option<String>,
-    /// The id of a node that a takeover has left out.
+    /// In a `recall`, the id of the called node if a takeover (manual failover) has left it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) former: Option<String>,
-    /// The timeline in the log of a caller that has one.
+    /// The name of the caller's timeline, which changes with each takeover. Only a caller with a
+    /// log sends it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) history: Option<String>,
 }
@@ -54,7 +59,7 @@ pub(super) struct MemberAnswer {
     /// The version of that cluster's settings, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<u64>,
-    /// Whether a caller that leaves was no member anyway.
+    /// In response to `leave`, whether the caller was already absent from the membership.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) absent: Option<bool>,
 }

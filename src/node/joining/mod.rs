@@ -4,17 +4,17 @@
 //! |---|---|
 //! | no membership, `-join` | tries each address in turn, up to the attempt limit |
 //! | no membership, `-bootstrap-expect` | founds a cluster (see `bootstrap`) or joins one |
-//! | no membership, `-disco-mode` | the same through a service (see `discovery`) |
+//! | no membership, `-disco-mode` | founds or joins a cluster through a service (see `discovery`) |
 //! | listed with other addresses | announces its addresses until they are updated |
 //! | no leader for a while | announces its addresses, in case the peers use old ones |
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
-//! | left at its last stop | joins again (see `leave`) |
-//! | a clone of a member that runs | stops (see `clones`) |
-//! | left out by a takeover | none |
+//! | left the cluster at its last shutdown | joins again (see `leave`) |
+//! | runs from a copy of a running member's data directory | stops (see `clones`) |
+//! | left out by a takeover (a manual failover to another node) | none |
 //! | listed correctly | none |
 //!
-//! A member no longer needs `-join`, but can keep the same command line. `identity` has the
-//! exceptions, and runs on this thread too.
+//! A member no longer needs `-join`, but can keep the same command line. `identity`, which also
+//! runs on this thread, handles the cases in which `-join` leads to another cluster.
 //!
 //! All calls go through [`PeerCaller`]. Joining is idempotent: an existing member gets a success
 //! response.
@@ -73,6 +73,7 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Limit on distinct failures logged while there is no leader, so that they cannot fill the disk.
 const WARNINGS_MAX: usize = 16;
 
+/// The state of the `joining` thread.
 pub(super) struct Joiner<'a> {
     pub(super) leave_marker: &'a LeaveMarker,
     pub(super) settings: &'a ClusterSettings,
@@ -88,9 +89,9 @@ pub(super) struct Joiner<'a> {
 enum ListedAs {
     /// With its current addresses.
     Current,
-    /// With other addresses, or as it was before an upgrade.
+    /// With other addresses, or with the capabilities that it had before an upgrade.
     Outdated,
-    /// With another incarnation, which has replaced this one.
+    /// With another incarnation (data directory), which has replaced this node's.
     Replaced,
     /// Not at all, or there is no membership yet.
     Absent,
@@ -110,17 +111,17 @@ impl ListedAs {
 /// State kept between membership checks.
 #[derive(Debug, Default)]
 pub(super) struct MembershipWatch {
-    /// This node has been listed or admitted since startup.
+    /// Whether this node has been listed or admitted since startup.
     was_member: bool,
-    /// When the leader was lost. Restarts after each announcement.
+    /// When the leader was lost. Reset after each announcement.
     lost_since: Option<Instant>,
     /// Failures logged since a leader was last known.
     warnings: WarnOnce,
-    /// The leader has refused this node as a clone of a member.
+    /// The error, if the leader has refused this node as a clone of a member.
     clone_refusal: Option<JoinError>,
 }
 
-/// Logs each failure once, because retries may go on for days.
+/// Logs each distinct failure once, because retries may continue for days.
 #[derive(Debug, Default)]
 pub(super) struct WarnOnce(BTreeSet<String>);
 
@@ -145,6 +146,7 @@ impl PeerCaller for LoggingCaller<'_> {
 }
 
 impl MembershipWatch {
+    /// Returns true once for every `LOST_AFTER` without a leader.
     fn is_lost(&mut self, has_leader: bool) -> bool {
         if has_leader {
             self.lost_since = None;
@@ -165,8 +167,8 @@ impl MembershipWatch {
 }
 
 impl Joiner<'_> {
-    /// Runs until the node stops. Fails if [`Joiner::join_or_bootstrap`] does, or if this node is a
-    /// clone.
+    /// Runs until the node stops, and calls `poll` before each membership check. Fails if
+    /// [`Joiner::join_or_bootstrap`] does, or if this node is a clone.
     pub(super) fn run(&self, poll: &mut dyn FnMut()) -> Result<(), FatalJoinError> {
         let is_new = !self.has_members();
         self.join_or_bootstrap()?;
@@ -198,7 +200,8 @@ impl Joiner<'_> {
             return self.run_bootstrap(&|node| bootstrap::round(expected, addresses, node));
         }
         if self.settings.join.is_empty() {
-            // The node is already bound to a cluster and waits for its leader.
+            // The identity file already specifies a cluster, so the node waits for that cluster's
+            // leader.
             return Ok(());
         }
         self.join_state.give_up_bootstrap(self.host)?;
@@ -222,13 +225,15 @@ impl Joiner<'_> {
         }
     }
 
-    /// The members may have moved since the list of `-join` was made.
+    /// Tries to join at the addresses where peers were last located, because the members may have
+    /// moved since `-join` was configured. Returns whether a join succeeded.
     fn join_by_routes(&self) -> bool {
         let found = self.join_state.routes().addresses();
         self.join_among(&found, self.join_state.cluster().as_deref()).is_ok()
     }
 
-    /// Waits until a name of `-join` resolves. Returns false if the node stops first.
+    /// Waits until one of the host names in `-join` resolves. Returns false if the node stops
+    /// first.
     fn await_names(&self) -> bool {
         let addresses = &self.settings.join;
         let mut warnings = WarnOnce::default();
@@ -292,7 +297,8 @@ impl Joiner<'_> {
         }
         let has_left = self.leave_marker.is_returning();
         let addresses = match known {
-            // The log of a follower that left lacks the entry that removed it.
+            // A follower that left may still list itself, because its log does not have the entry
+            // that removed it.
             ListedAs::Current | ListedAs::Absent if has_left && !watch.was_member => {
                 self.addresses_of_others(&membership)
             }
@@ -314,7 +320,8 @@ impl Joiner<'_> {
             Ok(()) => watch.was_member = true,
             Err(MemberError::Refused(why)) => watch.warn(&own.raft_address, &why),
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
-                // Neither discovery nor a remembered list of members may undo a removal.
+                // Only an explicit `-join` or a return after leaving may undo a removal. Neither
+                // discovery nor a remembered list of members may.
                 let is_told = !self.settings.join.is_empty() && !self.host.is_set_up();
                 let asks_anew = known == ListedAs::Absent && (has_left || is_told);
                 let question = MemberRequest {
@@ -334,7 +341,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// Tries the addresses in turn, and returns whether a leader settled the matter.
+    /// Sends the request to the addresses in turn. Returns true once a leader has accepted it, or
+    /// has refused this node as a clone.
     fn announce(
         &self,
         addresses: &[String],
@@ -355,12 +363,14 @@ impl Joiner<'_> {
         false
     }
 
+    /// Returns the addresses at which to look for the other members, those known to work first.
     fn addresses_of_others(&self, membership: &Membership) -> Vec<String> {
         let others = membership.members.values().filter(|one| one.id != self.join_state.own().id);
         let routes = self.join_state.routes().clone();
         let unrouted = others.filter(|member| !routes.by_node.contains_key(&member.node_id()));
         let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect();
-        // A dead address costs seconds, so `-join` counts only until all members are found.
+        // Calling a dead address costs seconds, so `-join` is used only until all members are
+        // located.
         if routes.by_node.is_empty() || !untried.is_empty() {
             untried.extend(&self.settings.join);
         }

@@ -1,10 +1,12 @@
 //! Connects the logic in `calls`, `joining` and `bootstrap` to the network and the running node.
 //!
-//! The call `greet`: the join of a member that restarts with `-join` and has not changed.
+//! `Neighbours` dispatches the JSON calls that arrive from other nodes, and starts the threads that
+//! call them. It also implements the call `greet`, which a member sends instead of `join` if it
+//! restarts with `-join` and has not changed.
 //!
 //! rqlite counts such a restart as a join request that the leader ignores, and tools watch these
-//! counters. A real `join` could undo a removal that is under way, so this call changes nothing.
-//! Its request is that of `join`. Its response is `{}` or `{"leader":"host:port"}`.
+//! counters. A real `join` could undo a removal that is under way, so `greet` only updates the
+//! counter. Its request is that of `join`. Its response is `{}` or `{"leader":"host:port"}`.
 
 use std::error::Error;
 use std::io;
@@ -44,11 +46,12 @@ use crate::transport::{self, Way};
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a node may take to say where it belongs. A start waits for it if that machine is off.
+/// Timeout of a quick `info` call. A starting node waits this long if the other host is down.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// How often a member's old address is asked before the member counts as moved. Each announcement
-/// waits for that if the machine is off, so it takes well below `POLL_SILENCE_MAX`.
+/// How many times a member's old address is tried before the member counts as moved. Each
+/// announcement waits for all tries if that host is down, so their total must stay well below
+/// `POLL_SILENCE_MAX`.
 const OLD_ADDRESS_TRIES: usize = 2;
 
 /// Makes and handles the JSON calls between nodes.
@@ -117,7 +120,8 @@ impl Neighbours {
         self.handle.inner.own.admits(header)
     }
 
-    /// Starts `joining`, `clocks`, `ranking` and `discovery`. Dropping the sender stops them.
+    /// Starts the background threads, such as `joining`, `clocks`, `ranking` and `discovery`.
+    /// Dropping the returned sender stops them.
     pub(in crate::node) fn start_joining(
         self: &Arc<Self>,
         mut settings: ClusterSettings,
@@ -172,7 +176,8 @@ impl Neighbours {
         os::spawn(name, move || work(&node, &stop)).map(drop)
     }
 
-    /// Removes the order to rejoin once this node needs no address to find its cluster.
+    /// Waits until this node has caught up, and then removes the stored rejoin order, because the
+    /// node no longer needs its address to find the cluster.
     fn end_rejoin(&self, stop: &Receiver<()>) {
         while !self.handle.is_caught_up() {
             if stop.recv_timeout(super::ROUND_EVERY) != Err(RecvTimeoutError::Timeout) {
@@ -182,7 +187,8 @@ impl Neighbours {
         files::remove_order(self.handle.folder()).unwrap_or_else(|error| log::warn!("{error}"));
     }
 
-    /// Greets the leader once, on a thread of its own, because a dead address must delay nothing.
+    /// Sends `greet` to the leader once. Uses a separate thread, because a dead address must not
+    /// delay anything else.
     fn greet(self: &Arc<Self>, addresses: &[String]) -> io::Result<()> {
         if addresses.is_empty()
             || ListedAs::of(self.join_state().own(), &self.membership()) != ListedAs::Current
@@ -199,7 +205,8 @@ impl Neighbours {
         os::spawn("greeting", greet).map(drop)
     }
 
-    /// Counts the greeting if this node leads the caller's cluster. A follower names the leader.
+    /// Counts the greeting if this node leads the caller's cluster. A follower returns the leader's
+    /// address. `None` stands for an empty response.
     fn answer_greet(&self, question: &Value) -> Option<MemberAnswer> {
         let MemberRequest { member, cluster, .. } = MemberRequest::deserialize(question).ok()?;
         let membership = self.membership();
@@ -234,7 +241,8 @@ impl JoinHost for Neighbours {
     }
 
     fn note_address(&self, member: &Member) {
-        // The listed address counts too, because a copy may have announced another one before.
+        // Pass on the address even if it is the listed one, because a clone of the member may have
+        // announced another address before.
         let is_listed = self.handle.inner.shared.consensus.with_raft(|view| {
             let known = view.membership.members.get(&member.id);
             known.is_some_and(|known| known.incarnation == member.incarnation)
@@ -313,7 +321,7 @@ impl PeerCaller for Neighbours {
     }
 }
 
-/// The flags hold all that a call needs.
+/// Makes calls using only the flags, so that no running node is needed.
 impl PeerCaller for ClusterSettings {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
         // Send credentials only with calls that need them.
@@ -330,7 +338,8 @@ impl PeerCaller for ClusterSettings {
     }
 
     fn ask(&self, address: &str, question: &Value) -> Option<NodeInfo> {
-        // A call with TLS allows time for a handshake, also at an address that nobody has.
+        // A TLS call allows extra time for the handshake, even if no host has the address. Probe
+        // with a plain connection first, to keep the timeout short.
         if let (Some(_), Ok(address)) = (&self.tls, address.parse()) {
             TcpStream::connect_timeout(&address, ASK_MAX).ok()?;
         }

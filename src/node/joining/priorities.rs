@@ -1,10 +1,13 @@
-//! The call `rank`, with which a leader asks a voter whether it should lead; see `ranking`.
+//! The call `rank`, with which a leader asks a voter for its priority and whether it could lead.
 //!
-//! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
-//! response is a [`RankReport`]. The call changes nothing.
+//! `cluster::ranking` uses the answers to decide on a leadership transfer. The request is
+//! `{"reached":["3"]}`, the ids of the members that the voter must be able to reach. The response
+//! is a [`RankReport`]. The call changes nothing.
 //!
-//! A member that starts sends `{"started":"2/9a3e...","upgraded":true}` to the others. The leader
-//! then asks again, and records its release.
+//! A member that starts sends the same call to the others, with
+//! `{"started":"2/9a3e...","upgraded":true}`. The leader then asks that member for a new report,
+//! and records whether its release supports the cluster state (replicated users, settings and
+//! locks).
 
 use std::thread;
 
@@ -36,7 +39,7 @@ struct RankQuestion {
 }
 
 impl Neighbours {
-    /// Tells all other members at once that this node has started.
+    /// Notifies all other members concurrently that this node has started.
     pub(super) fn announce_start(&self) {
         let own = self.join_state().own();
         let started = Some(own.node_id());
@@ -44,13 +47,14 @@ impl Neighbours {
         let members = self.membership().members;
         thread::scope(|scope| {
             for member in members.values().filter(|member| member.id != own.id) {
-                // A leader that misses the call also misses a reply to its heartbeats.
+                // A failure can be ignored, because a leader that misses this call also misses a
+                // reply to its heartbeats.
                 scope.spawn(|| self.call(&member.raft_address, "rank", &question).ok());
             }
         });
     }
 
-    /// Makes the calls that the consensus thread wants, until the node stops.
+    /// Makes the `rank` calls that the consensus thread requests, until the node stops.
     pub(super) fn run_rank_queries(&self, stop: &Receiver<()>) {
         loop {
             let query = select! {

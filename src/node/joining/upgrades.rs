@@ -1,7 +1,9 @@
-//! Keeps `Membership::upgraded` true to the releases that the members run.
+//! Keeps `Membership::upgraded`, the list of members that support the cluster state (replicated
+//! users, settings and locks), in line with the releases that the members run.
 //!
-//! A node names its release when it joins. One that is upgraded later is found by the leader, which
-//! needs no permission to ask. The answer is in the log, so it counts while that member is off.
+//! A node reports its support when it joins. The leader detects a later upgrade by polling with
+//! `info`, which needs no permission. The result is stored in the log, so it still counts while
+//! that member is down.
 
 use serde_json::Value;
 
@@ -11,12 +13,14 @@ use crate::node::cluster::changes::ChangeRequest;
 use crate::node::identity::facts::ask_all;
 
 impl Neighbours {
-    /// Makes no call once all members are upgraded.
+    /// On the leader, asks the members whether they are upgraded. Makes no calls once all of them
+    /// are.
     pub(super) fn poll_upgrades(&self) {
         if !self.handle.is_leader() || self.handle.members_not_upgraded().is_empty() {
             return;
         }
-        // An upgrade that is not complete may have been taken back on any member.
+        // Ask all members, because any of them may have been downgraded again while the upgrade is
+        // incomplete.
         let members = self.membership().members;
         let others = members.values().filter(|member| member.id != self.join_state().own().id);
         let questions = others.map(|member| (member.raft_address.as_str(), Value::Null)).collect();
@@ -25,7 +29,7 @@ impl Neighbours {
         }
     }
 
-    /// Has no effect on a follower.
+    /// Records in the membership whether `node` is upgraded. Has no effect on a follower.
     pub(super) fn note_release(&self, node: String, is_upgraded: bool) {
         if self.membership().upgraded.contains(&node) != is_upgraded {
             self.change(ChangeRequest::Release { node, is_upgraded }).ok();

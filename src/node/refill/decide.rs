@@ -1,4 +1,9 @@
-//! Decides whether a node may overwrite its files with a peer's, and with whose. It is pure.
+//! Decides whether a starting node may overwrite its damaged files with a peer's (a *refill*), and
+//! chooses that peer. The functions are pure.
+//!
+//! The node's files may hold the only copy of committed writes. It therefore gives them up only if
+//! enough healthy voters answer, and each of them has every change that the node is known to have
+//! applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,43 +15,48 @@ use crate::raft::{EntryId, Index, Term};
 /// A peer's response to `offer`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Offer {
-    /// Its Raft id.
+    /// The peer's Raft id.
     pub(super) node: String,
     pub(super) membership: Membership,
-    /// It knows of no damage to its database or its log, and of no takeover without it.
+    /// Whether the peer knows of no damage to its database or log, and of no takeover (manual
+    /// failover) that has left it out.
     pub(super) is_sound: bool,
     pub(super) is_leader: bool,
     pub(super) applied: Index,
-    /// The end of its log.
+    /// The last index in the peer's log.
     pub(super) last: Index,
     pub(super) last_term: Term,
-    /// Its database names other voters than its log, as it may after a crash.
+    /// Whether the peer's database lists different voters than its log, as it may after a crash.
     pub(super) has_old_voters: bool,
+    /// Identifies the writes of each term in the peer's database.
     pub(super) lineage: Lineage,
-    /// The size of its database.
+    /// The size of the peer's database.
     pub(super) bytes: u64,
 }
 
-/// What a node can still read about itself.
+/// What a damaged node can still read about itself from its files and flags.
 #[derive(Clone, Default)]
 pub(super) struct OwnFacts {
     pub(super) cluster: Option<String>,
-    /// The Raft id. Without it, the incarnation or else the address finds the member.
+    /// The Raft id. If it is lost, the node is identified by `incarnation` (the random name of its
+    /// data directory), or else by `address`.
     pub(super) node: Option<String>,
     pub(super) incarnation: Option<String>,
     pub(super) id: Option<String>,
     pub(super) address: String,
     /// See `Membership::since`.
     pub(super) since: Term,
-    /// Where it last went on without other voters.
+    /// The log position at which the node last continued without other voters. A voter whose log
+    /// ends before it was left behind, and must not be a source.
     pub(super) alone: EntryId,
-    /// The last changes that it is known to have applied.
+    /// The last changes that the node is known to have applied.
     pub(super) changes: Vec<TermRange>,
-    /// Its database is partly overwritten, so there is no copy left to protect.
+    /// Whether its database is already partly overwritten, so that there is no copy left to
+    /// protect.
     pub(super) is_given_up: bool,
 }
 
-/// Why a node keeps its files.
+/// Why no peer can be used as a source, so that the node keeps its files.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoSource {
     #[error("no other member answers that runs this release")]
@@ -55,12 +65,13 @@ pub(super) enum NoSource {
     TooFew { sound: usize, needed: usize },
     #[error("the other voters have not applied their logs yet")]
     Unapplied,
-    /// Waiting does not help.
+    /// Unlike the other cases, this does not change by waiting.
     #[error("no other voter has this node as a member")]
     Alone,
 }
 
 impl OwnFacts {
+    /// Finds this node's record in `membership`.
     pub(super) fn entry_in<'a>(&self, membership: &'a Membership) -> Option<&'a Member> {
         if let Some(node) = &self.node {
             return membership.find(node);
@@ -74,8 +85,9 @@ impl OwnFacts {
         })
     }
 
-    /// Returns the offer to take, and this node as it lists it. The sound voters must be a
-    /// majority, or all the others. Either way, one of them holds each committed entry.
+    /// Returns the offer to accept, and this node's record in the newest membership. The healthy
+    /// voters must be a majority, or all the other voters. Either way, each committed entry is on
+    /// at least one of them.
     pub(super) fn choose<'a>(
         &self,
         offers: &'a [Offer],
@@ -99,7 +111,8 @@ impl OwnFacts {
             .filter(|offer| EntryId { term: offer.last_term, index: offer.last } >= self.alone)
             .filter(|offer| self.changes.iter().all(|change| offer.has(change)));
         match (sound.clone().count(), sound.max_by_key(rank)) {
-            // Without a log, this node knows only the database's voters. A majority will catch up.
+            // Without a log, this node would know only the outdated voters in the peer's database.
+            // A majority will apply its log in time, so wait for that.
             (sound, Some(best)) if best.has_old_voters && 2 * sound > newest.voters() => {
                 Err(NoSource::Unapplied)
             }
@@ -110,7 +123,8 @@ impl OwnFacts {
 }
 
 impl Offer {
-    /// A peer lacks a committed change if it is behind, or was put back from an image.
+    /// Whether the peer has a committed change. It may not if it is behind, or was restored from a
+    /// disk image.
     fn has(&self, change: &TermRange) -> bool {
         let is_lost = (1..=self.applied).contains(&change.last)
             && CopyVerdict::of(*change, &self.lineage.term_ranges, true) == CopyVerdict::Ahead;
@@ -125,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    /// The offers of the nodes 2 and up.
+    /// Returns the offers of nodes 2 to `voters`. The node under test is node 1.
     fn offers(voters: u64) -> Vec<Offer> {
         let member = |n| {
             let (id, raft) = (format!("{n}"), format!("h:{n}"));

@@ -1,4 +1,8 @@
-//! Finds what a starting node has lost, and takes it from a peer.
+//! The receiving side of a *refill*: determines whether a starting node has lost its identity file
+//! or its checkpoint record (`db/mark`), and fetches replacements from a peer.
+//!
+//! The database is transferred one window at a time. The node sends the checksums of its old bytes,
+//! and writes the blocks that differ over the old file.
 //!
 //! No file changes until `decide` has chosen a source. Each step can be repeated after a crash.
 
@@ -35,32 +39,37 @@ use crate::storage::{Log, durable};
 use crate::transport::{CallConnection, Way};
 use crate::util::advice::advice;
 
-/// An empty file with which a running node asks its next start for a refill.
+/// The name of an empty file with which a running node requests a refill at its next start.
 pub(super) const ORDER: &str = "refill";
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a node that knows no peer waits for a call. Peers call a silent member every second.
+/// How long a node that knows no peer waits for a call. Peers call an unresponsive member every
+/// second.
 const LISTEN_MAX: Duration = Duration::from_secs(5);
 
 /// Limit on the addresses that callers can add.
 const ADDRESSES_MAX: usize = 64;
 
-/// How often a node that waits says why.
+/// Interval between log messages about why the node is waiting.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// A node that needs its peers before it can start.
 pub(crate) struct Refill {
     settings: Settings,
     pub(super) own: OwnFacts,
-    /// The members in the mark.
+    /// The membership in the checkpoint record, if that is readable.
     members: Option<Membership>,
+    /// The Raft addresses of the peers found so far.
     addresses: Mutex<BTreeSet<String>>,
+    /// A random token. The source calls the member's address with it, to verify who has requested
+    /// the data.
     ticket: String,
 }
 
 impl Refill {
-    /// Returns `None` if nothing is lost that peers could supply. The start reports other faults.
+    /// Locks the data directory and prepares a refill. Returns `None` if nothing is lost that peers
+    /// could supply. The normal start reports any other faults.
     pub(crate) fn needed(settings: &Settings) -> Option<(Self, DirectoryLock)> {
         let directory = &settings.directory;
         let lock =
@@ -106,7 +115,9 @@ impl Refill {
         refill
     }
 
-    /// Answers a call on the Raft address. A node that has lost its members learns them this way.
+    /// Answers a call on the Raft address during the refill, or returns `None` for any call but
+    /// `ticket`. A node that has lost its membership learns its peers' addresses from their `info`
+    /// calls.
     pub(crate) fn answer(&self, name: &str, question: &Value) -> Option<Value> {
         if name == "info"
             && let InfoQuestion { raft: Some(address), to: Some(_), .. } =
@@ -117,7 +128,8 @@ impl Refill {
         (name == "ticket").then(|| json!(*question == self.ticket))
     }
 
-    /// Tries until it succeeds, or until waiting cannot help. The start then says what is wrong.
+    /// Retries until the refill succeeds, or until waiting cannot help. In the latter case, the
+    /// normal start reports what is wrong.
     pub(crate) fn run(&self, is_stopped: &mut dyn FnMut() -> bool) {
         let (began, mut reported_at) = (os::now(), None::<Instant>);
         let directory = self.settings.directory.display();
@@ -146,6 +158,7 @@ impl Refill {
         }
     }
 
+    /// Makes one attempt. The inner error means that no peer qualifies as a source.
     fn attempt(&self, is_stopped: &mut dyn FnMut() -> bool) -> io::Result<Result<(), NoSource>> {
         let directory = &self.settings.directory;
         if let (None, Some(members)) = (&self.own.node, &self.members)
@@ -172,7 +185,8 @@ impl Refill {
             let member = Member { raft_address: self.own.address.clone(), ..own.clone() };
             let question = json!(MemberRequest::new(member));
             let noted = self.settings.cluster.call(&source.raft_address, "notify", &question);
-            // A clone that waited would take the member's place at that one's next restart.
+            // Give up immediately, because a clone that kept waiting would replace the real member
+            // at that member's next restart.
             if let Some(why) = noted.as_ref().err().filter(|why| clones::is_refusal(why)) {
                 log::error!("{why}");
                 return Ok(Err(NoSource::Alone));
@@ -183,7 +197,8 @@ impl Refill {
             self.take_database(source, own, is_stopped)?;
         }
         if self.own.node.is_none() {
-            // Nothing proves that the log has this member's votes, so the node starts in doubt.
+            // Nothing proves that the log has this member's votes, so record a loss, which makes
+            // the node distrust its log.
             durable::create_folder(&directory.join("raft"))?;
             Watermark::record_loss(&directory.join("raft"), EntryId::default())?;
             self.restore_identity(own, &offer.membership)?;
@@ -198,6 +213,7 @@ impl Refill {
         Ok(())
     }
 
+    /// Overwrites the local database with that of `source`.
     fn take_database(
         &self,
         source: &Member,
@@ -255,7 +271,8 @@ impl Refill {
         durable::remove(&directory.join(ORDER))
     }
 
-    /// Fails unless `bytes` fit in the place of the old database.
+    /// Fails unless a database of `bytes` fits on the disk when it overwrites the old database. May
+    /// shorten the undo log to free space.
     pub(super) fn check_room(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_sub(self.old_database().bytes());
         let free = os::make_room_with(&self.settings.directory, needed, os::PastUse::MayShorten)?;
@@ -265,7 +282,8 @@ impl Refill {
         Ok(())
     }
 
-    /// Asks the known addresses, and those that the answers name.
+    /// Collects the offers from all known addresses, including those learnt from the offers
+    /// themselves.
     pub(super) fn offers(&self) -> Vec<Offer> {
         let (mut asked, mut offers) = (BTreeSet::new(), Vec::new());
         loop {

@@ -1,4 +1,8 @@
-//! Answers the calls of a member that refills its files.
+//! The sending side of a *refill*, in which a starting member replaces its database with a peer's.
+//!
+//! `offer` reports this node's state, so that the member can choose a source. The first `delta`
+//! call opens a snapshot. Each later call sends the checksums of the member's next window of the
+//! file, and gets the blocks that differ.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -21,13 +25,15 @@ use crate::os::{self, lock};
 use crate::raft::NodeId;
 use crate::transport::{SnapshotSource as _, SnapshotStream};
 
-/// Bytes compared in one call. They are whole pages of any size, and fit a response in Base64.
+/// The size of the window that one call compares. It is a multiple of every page size, and fits in
+/// a response in Base64.
 pub(super) const WINDOW_BYTES: u64 = 512 << 10;
 
-/// How long a snapshot stays open for a silent member. It allows for a card that stalls.
+/// How long a snapshot stays open without a call from the member. It allows for an SD card that
+/// stalls.
 pub(super) const SILENCE_MAX: Duration = Duration::from_mins(1);
 
-/// The request of the call `delta`. The first has no window, and opens the snapshot.
+/// The request of the call `delta`. The first request has no window, and opens the snapshot.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct DeltaQuestion {
@@ -38,26 +44,26 @@ pub(super) struct DeltaQuestion {
     /// Where the window begins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) offset: Option<u64>,
-    /// The checksums of what the caller has there, in Base64.
+    /// The checksums of the caller's bytes in the window, in Base64.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) sums: String,
 }
 
-/// The response to the first request.
+/// The response to the first request: the snapshot's size, and its encoded applied state.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct DeltaHead {
     pub(super) bytes: u64,
     pub(super) standing: String,
 }
 
-/// The response to each later one.
+/// The response to each later request.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DeltaWindow {
     /// In Base64.
     pub(super) delta: String,
 }
 
-/// The snapshots that members are reading, at most one for each.
+/// The snapshots that members are reading, at most one for each member.
 #[derive(Default)]
 pub(in crate::node) struct DeltaSource(Mutex<BTreeMap<NodeId, DeltaSession>>);
 
@@ -105,7 +111,8 @@ impl DeltaSource {
         };
         let found = lock(&self.0).extract_if(.., is_next).next();
         let (_, mut session) = found.ok_or_else(|| io::Error::other("the transfer has ended"))?;
-        // The member answers no heartbeat meanwhile, and needs the entries after the snapshot.
+        // Keep the entries after the snapshot. The member needs them, but answers no heartbeats
+        // during the refill.
         handle.inner.shared.snapshot_transfers.begin(&node, session.stream.last.index);
         let sums = Checksums::read(&*STANDARD.decode(sums).map_err(io::Error::other)?)?;
         let (bytes, mut delta) = (WINDOW_BYTES.min(session.stream.bytes - offset), Vec::new());
@@ -126,8 +133,8 @@ impl DeltaSource {
     ) -> io::Result<Value> {
         let inner = &handle.inner;
         let member = inner.shared.consensus.with_raft(|it| it.membership.find(&node).cloned());
-        // Like a snapshot, the data goes only to whoever has a member's address. Announcing a new
-        // one takes the permission to join.
+        // As with a Raft snapshot, only a node at a member's address may get the data, so call that
+        // address back with the ticket. Announcing a new address requires the permission to join.
         let has_moved = inner.monitor.join_state.noticed().iter().any(|it| it == caller);
         let is_member = member.is_some_and(|member| {
             let address = if has_moved { caller } else { &member.raft_address };
@@ -147,7 +154,8 @@ impl DeltaSource {
         Ok(answer)
     }
 
-    /// Closes the snapshots of silent members, because they keep the WAL from starting over.
+    /// Closes the snapshots of members that have stopped calling, because an open snapshot prevents
+    /// the WAL from being reset.
     pub(in crate::node) fn expire(&self) {
         lock(&self.0).retain(|_, session| os::since(session.asked_at) < SILENCE_MAX);
     }

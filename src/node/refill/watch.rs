@@ -1,4 +1,8 @@
-//! Restarts a member that keeps refusing the leader's data for lack of room, if a refill fits.
+//! Restarts a member that keeps refusing the leader's data because its disk is too full.
+//!
+//! A Raft snapshot needs space for a second database. A *refill* overwrites the old database in
+//! place instead, but can run only before the node starts. If a refill would fit, the watch
+//! requests one through a file and restarts the process.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,12 +12,14 @@ use crate::node::handle::Handle;
 use crate::os;
 use crate::storage::durable;
 
-/// Time for the writer to free space, which spares the restart.
+/// How long the refusals must last. The writer thread may free space meanwhile, which avoids the
+/// restart.
 const RESTART_AFTER: Duration = Duration::from_secs(7);
 
-/// The same after a refill that has failed, so that the node votes most of the time.
+/// The longer wait after a failed refill, so that the node is up and votes most of the time.
 const RESTART_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
+/// Tracks how long this node has been refusing data. The `joining` thread polls it.
 pub(in crate::node) struct RoomWatch {
     wait: Duration,
     refusing_since: Option<Instant>,
@@ -38,6 +44,8 @@ impl RoomWatch {
     }
 }
 
+/// Requests a refill and restarts the process, if overwriting the database is safe and fits on the
+/// disk.
 fn order_refill(handle: &Handle) -> io::Result<()> {
     let (monitor, shared) = (handle.monitor(), &handle.inner.shared);
     let Some(process) = monitor.process.get() else { return Ok(()) };
@@ -46,7 +54,7 @@ fn order_refill(handle: &Handle) -> io::Result<()> {
     refill.note_members(&raft.membership);
     let offers = refill.offers();
     let (offer, own) = refill.own.choose(&offers).map_err(io::Error::other)?;
-    // A sound database gives way only if it is behind, and two other copies remain.
+    // An intact database is overwritten only if it is behind, and two other copies remain.
     let other_voters = offer.membership.voters() - usize::from(own.is_voter);
     if shared.damage().is_none() && (offer.applied <= raft.last.index || other_voters < 2) {
         return Ok(());

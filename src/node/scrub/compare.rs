@@ -1,11 +1,13 @@
 //! Compares database digests across nodes. A node that differs from the majority is damaged.
 //!
-//! The nodes digest at a future entry, so that a busy node can pin a snapshot exactly there. Idle
-//! nodes never reach it and digest their current state. Two digests are compared only if their last
-//! change is the same entry. A digest reads the whole database, so the caller polls for the result.
+//! A digest is the SHA-256 of a dump of the database. The nodes compute it as of a future log
+//! entry, so that a busy node can open a snapshot at exactly that entry. Idle nodes never reach the
+//! entry, and use their current state. Two digests are compared only if their last change is the
+//! same entry. A digest reads the whole database, so the caller polls for the result.
 //!
-//! Releases whose dumps differ have different digests of equal data. Each question and each answer
-//! therefore names its version of the dump, and a node of another version is not compared.
+//! Releases with different dump formats have different digests of equal data. Each request and each
+//! response therefore specifies its version of the format, and a node with another version is not
+//! compared.
 //!
 //! A node that is busy with one comparison is left out of another.
 
@@ -28,7 +30,7 @@ use crate::node::status::Comparison;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 
-/// How long a node waits for the entry.
+/// How long a node waits for the chosen entry before it uses its current state.
 const ENTRY_WAIT: Duration = Duration::from_secs(3);
 
 /// Time over which the rate of entries is measured.
@@ -60,13 +62,14 @@ impl Comparison {
 /// The request of the call `digest`.
 #[derive(Default, Serialize, Deserialize)]
 struct DigestQuestion {
+    /// A random id for the comparison, which stays the same while the caller polls.
     session: Option<String>,
     index: Option<Index>,
-    /// The version of the dump. Up to 0.2.0, none is named.
+    /// The version of the dump format. Releases up to 0.2.0 omit it.
     text: Option<u64>,
 }
 
-/// Its response.
+/// The response to the call `digest`.
 #[derive(Serialize, Deserialize)]
 struct DigestAnswer {
     text: u64,
@@ -84,13 +87,13 @@ struct PeerDigest {
 }
 
 impl DigestAnswer {
-    /// `None` while the job runs.
+    /// Builds a response. `digest` is `None` while the job is running.
     fn new(digest: Option<&Digest>) -> Self {
         let digest = digest.map(|it| PeerDigest { changed: it.changed, sha256: it.sha256.clone() });
         Self { text: TEXT_VERSION, pending: digest.is_none(), digest }
     }
 
-    /// Fails unless the answer is about the same text of the dump.
+    /// Parses a response. Fails unless the peer uses the same dump format.
     fn from_json(value: &Value) -> Result<Self, PeerDigestError> {
         let answer = Self::deserialize(value).ok().filter(|answer| answer.text == TEXT_VERSION);
         answer.ok_or(PeerDigestError::OtherRelease)
@@ -190,8 +193,8 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
         Err(why) => return Comparison::Unknown(format!("this node has no digest: {why}")),
     };
     let mut digests = BTreeMap::from([(own_id.to_owned(), own.sha256.clone())]);
-    // Healthy nodes can stop at different entries if a write arrives just as `ENTRY_WAIT` ends.
-    // So the first attempt counts only if it has the digest of every peer that accepted.
+    // Healthy nodes can stop at different entries if a write arrives just as `ENTRY_WAIT` ends. The
+    // first attempt therefore counts only if it has the digest of every peer that accepted.
     let peers_min = if attempt == 1 { asked.len() } else { 1 };
     for (id, address) in asked {
         match fetch(handle, address, &request) {
@@ -217,7 +220,8 @@ fn choose_index(shared: &SharedState, attempt: u64) -> Index {
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 
-/// Checks each answer, because the peer may have restarted with another release.
+/// Calls `digest` once. Checks the format version of every response, because the peer may have
+/// restarted with another release.
 fn ask(handle: &Handle, address: &str, request: &Value) -> Result<DigestAnswer, PeerDigestError> {
     DigestAnswer::from_json(&handle.monitor().caller.call(address, "digest", request)?)
 }

@@ -1,13 +1,14 @@
 //! Persists known database damage across restarts.
 //!
-//! A flipped bit shows only in a comparison, so a restarted node would serve it as good again. The
-//! `damage` file names the damaged database file and the problem. It does not apply to a
-//! replacement.
+//! Some damage, such as a flipped bit, shows only in a comparison with other nodes, so a restarted
+//! node would serve the data as valid again. The `damage` file therefore records the name of the
+//! damaged database file and the problem. The record does not apply to a file that replaces that
+//! database.
 //!
-//! The file also lists the failed checks, which a later scrub must repeat to clear the damage. A
-//! scrub without findings alone proves too little. It may have skipped the malformed table or
-//! reached no other node. Up to 0.3.0, a write to a changed page gave the wrong bytes a valid
-//! checksum.
+//! The file also lists the failed checks, which a later scrub (a check of the whole database) must
+//! repeat to clear the damage. It is not enough that a scrub finds nothing, because it may have
+//! skipped the malformed table or reached no other node. Also, up to release 0.3.0, a write to a
+//! corrupt page gave the wrong bytes a valid checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,17 +22,19 @@ use crate::storage::durable;
 
 const NAME: &str = "damage";
 
-/// The damage of a database whose record is lost. It has failed a check, but nobody knows which.
+/// The description that is used if the record cannot be parsed. The database has then failed an
+/// unknown check.
 pub(super) const UNREADABLE: &str = "the file `damage`, which records it, is itself corrupt";
 
 /// Bytes of the description that are stored.
 const DESCRIPTION_BYTES_MAX: usize = 1000;
 
-/// Changed pages that are remembered, so that the record stays small. A scrub finds the others
-/// again.
+/// Limit on the corrupt pages that are recorded, so that the record stays small. A scrub finds the
+/// others again.
 pub(super) const PAGES_MAX: usize = 100;
 
-/// Stands for the checksum that the node itself has for a page. No page has this one.
+/// A placeholder for whichever checksum the node itself has stored for a page. No page has the
+/// checksum 0.
 pub(super) const ANY_SUM: u32 = 0;
 
 /// The content of the file.
@@ -40,13 +43,15 @@ struct DamageRecord {
     #[serde(skip_deserializing)]
     version: u64,
     database: String,
+    /// A description of the damage.
     #[serde(default)]
     what: String,
     #[serde(default, deserialize_with = "read_checks")]
     doubts: Option<FailedChecks>,
 }
 
-/// Checks that this release cannot read count as unknown, and the record still holds.
+/// Deserialises the failed checks. Checks that this release cannot read count as unknown, and the
+/// record stays valid.
 fn read_checks<'de, D: Deserializer<'de>>(field: D) -> Result<Option<FailedChecks>, D::Error> {
     Ok(serde_json::from_value(Deserialize::deserialize(field)?).ok())
 }
@@ -81,14 +86,16 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
     None
 }
 
-/// Returns the failed checks behind the damage `what`. Damage of unknown origin is final.
+/// Returns the failed checks that led to the damage with this `description`. Damage of unknown
+/// origin is final, which means that no scrub can clear it.
 pub(super) fn failed_checks(directory: &Path, database: &str, what: &str) -> FailedChecks {
     let recorded = || {
         let record: DamageRecord = serde_json::from_slice(&fs::read(path(directory)).ok()?).ok()?;
         if record.database != database || record.what != shortened(what) {
             return None;
         }
-        // A record without failed checks may come from a program whose SQLite could read no page.
+        // A record without failed checks may be a false alarm from a build whose SQLite could not
+        // read pages at all, because it had no `sqlite_dbpage` table.
         let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
         record.doubts.or_else(|| is_unfounded.then(FailedChecks::default))
     };
@@ -109,22 +116,22 @@ fn path(directory: &Path) -> PathBuf {
     directory.join(NAME)
 }
 
-/// The checks that have failed since the database was last sound.
+/// The checks that have failed since the database was last intact.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FailedChecks {
-    /// Changed pages, each with the checksum that it must have again.
+    /// Corrupt pages, each with the checksum that it must have again.
     pub(super) pages: BTreeMap<u32, u32>,
     /// Malformed tables.
     pub(super) tables: BTreeSet<String>,
-    /// The majority held other data.
+    /// Whether the majority of the nodes held different data.
     pub(super) differs: bool,
-    /// No scrub can disprove the damage.
+    /// Whether the damage is of a kind that no scrub can disprove.
     #[serde(rename = "final")]
     pub(super) is_final: bool,
 }
 
 impl FailedChecks {
-    /// Keeps the checksum that an older release has recorded.
+    /// Adds a corrupt page. Keeps its checksum if an older release has recorded one.
     pub(super) fn add_page(&mut self, page: u32) {
         if self.pages.len() < PAGES_MAX {
             self.pages.entry(page).or_insert(ANY_SUM);
@@ -138,7 +145,8 @@ impl FailedChecks {
         self.is_final |= later.is_final;
     }
 
-    /// Whether a scrub without findings has repeated the failed checks. The caller checks `pages`.
+    /// Whether a scrub that found nothing has repeated the failed checks. `skipped` are the tables
+    /// that it left out. The caller checks `pages`.
     pub(super) fn are_covered(
         &self,
         skipped: &[(String, String)],
@@ -147,7 +155,7 @@ impl FailedChecks {
     ) -> bool {
         let agrees = match comparison {
             Comparison::Same { with, .. } => !self.differs || with.len() + 1 > members / 2,
-            // Without a finding, this node is one of the majority.
+            // The scrub found nothing, so this node is part of the majority.
             Comparison::Differ { .. } => true,
             Comparison::Alone | Comparison::Unknown(_) => !self.differs,
             Comparison::Split { .. } => false,

@@ -1,4 +1,5 @@
-//! Why a scrub, a repair or a peer's request for one of them has failed.
+//! The errors of a scrub (a check of the whole database), of a repair (replacing the database with
+//! the leader's), and of the related calls between nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ const OTHER_RELEASE: &str = "the nodes run releases whose digests cannot be comp
 pub(in crate::node) enum ScrubError {
     #[error("the node is stopping, or a repair runs first")]
     Interrupted,
-    /// The database cannot be opened at all, which counts as a finding.
+    /// The database cannot be opened at all, which the scrub reports as damage.
     #[error(transparent)]
     Damaged(Fault),
     /// Every attempt has failed. A later scrub may succeed.
@@ -52,7 +53,8 @@ pub(in crate::node) enum RepairError {
     NotSaved(String),
 }
 
-/// Why this node gives a peer no database, body or digest.
+/// Why this node refuses a peer's request for its database, a page, a detached body (an entry's
+/// payload that is stored outside the log) or a digest.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum RepairRefusal {
     // The request is wrong.

@@ -1,7 +1,13 @@
-//! Records and clears damage, and decides whether to heal pages or to replace the database.
+//! Records and clears database damage, and chooses the remedy. Runs on the `scrub` thread.
 //!
-//! A node gives up its database only if its own checksums have failed, or a majority holds other
-//! data. Being the leader proves nothing. It waits until a leader without damage can send one.
+//! A damaged node first tries to *heal* the corrupt pages, by reading them again so that they are
+//! fetched from a peer. If that is not enough, it *repairs* itself with the leader's database (see
+//! `repair`). If no other voter is healthy, it may *rebuild* the file without the lost pages (see
+//! `rebuild`).
+//!
+//! A node gives up its database only if its own checksums have failed, or a majority holds
+//! different data. A difference from the leader alone proves nothing. The node waits until there is
+//! a leader without damage that can send a database.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -20,14 +26,16 @@ use crate::node::status::Comparison;
 use crate::os;
 use crate::raft::Index;
 
-/// Time between two attempts. A peer that has the pages may be starting.
+/// Interval between healing attempts. A peer that has the pages may still be starting.
 const HEAL_EVERY: Duration = Duration::from_secs(2);
 
-/// Time after a repair that has failed. Each attempt keeps the node from applying entries.
+/// Delay after a failed repair. It is long because each attempt keeps the node from applying
+/// entries.
 const REPAIR_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 impl Scrubber {
-    /// Reads the pages again that a request could not, and publishes those that still fail.
+    /// Reads again the pages that a request failed to read, and records as damage those that still
+    /// fail.
     pub(super) fn check_unhealed(&mut self) {
         let mut totals = ScrubTotals::default();
         for id in self.handle.inner.readers.unhealed().into_iter().take(super::FINDINGS_MAX) {
@@ -44,7 +52,9 @@ impl Scrubber {
         self.schedule_healing();
     }
 
-    /// Notes an entry that does not fit. The writer repeats its report until the repair.
+    /// Records that the entry `index` does not match this node's pages. `is_forked` is true if the
+    /// database may have writes that the cluster does not have. The writer thread repeats its
+    /// report until the repair.
     pub(super) fn note_mismatch(&mut self, index: Index, is_forked: bool) {
         let known = self.differs_at.filter(|known| known.index == index);
         let needs_copy = known.map_or(is_forked, |known| known.needs_copy);
@@ -71,7 +81,8 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Plans the next attempt, if the node is damaged.
+    /// Schedules the next healing attempt if the node is damaged, and otherwise resets the healing
+    /// state.
     pub(super) fn schedule_healing(&mut self) {
         if self.handle.inner.shared.damage().is_none() {
             self.heal_at = None;
@@ -83,7 +94,7 @@ impl Scrubber {
         }
     }
 
-    /// Heals the pages that have failed. If that is not enough, it replaces the database.
+    /// Tries to heal the corrupt pages. If that is not enough, repairs or rebuilds the database.
     pub(super) fn heal(&mut self) {
         self.heal_at = None;
         let Some(what) = self.handle.inner.shared.damage() else { return };
@@ -91,7 +102,8 @@ impl Scrubber {
             damage::failed_checks(self.handle.folder(), &self.database_name(), &what);
         let is_of_pages = failed_checks
             == FailedChecks { pages: failed_checks.pages.clone(), ..FailedChecks::default() };
-        // The record holds only the first pages, and after a restart nothing else does.
+        // A full record may omit further corrupt pages, and after a restart nothing else lists
+        // them.
         let is_complete = (1..damage::PAGES_MAX).contains(&failed_checks.pages.len());
         let are_healed = !failed_checks.pages.is_empty() && self.has_old_pages(&failed_checks);
         if is_of_pages
@@ -119,6 +131,8 @@ impl Scrubber {
         }
     }
 
+    /// Whether a majority of the voters has applied the entry that does not match this node's
+    /// pages.
     fn is_outvoted(&mut self) -> bool {
         let Some(mismatch) = self.differs_at else { return false };
         let PageMismatch { index, was_checked, .. } = mismatch;
@@ -145,13 +159,15 @@ impl Scrubber {
         leader.is_some_and(|leader| self.ask_if_healthy(leader).applied.is_some())
     }
 
-    /// Asks a member for its log indexes. It has none if it does not answer, or is damaged.
+    /// Asks a member for its log indexes. They are `None` if the member does not answer, or is
+    /// damaged.
     fn ask_if_healthy(&self, member: &Member) -> SoundAnswer {
         let answer = self.handle.monitor().caller.call(&member.raft_address, "sound", &Value::Null);
         answer.ok().and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default()
     }
 
-    /// Returns a finding if this node differs from the majority, and logs any other problem.
+    /// Returns a finding (a problem for the scrub's report) if this node differs from the majority,
+    /// and logs any other problem.
     pub(in crate::node) fn finding_of(&self, comparison: &Comparison) -> Option<Finding> {
         let own = self.handle.cluster().id;
         match comparison {
@@ -178,7 +194,8 @@ impl Scrubber {
         None
     }
 
-    /// Clears the damage `what` after a scrub without findings, if that scrub disproves it.
+    /// Clears the damage with this `description` after a scrub that found nothing, if that scrub
+    /// has repeated the failed checks.
     pub(super) fn clear_if_disproved(
         &mut self,
         what: &str,
@@ -197,6 +214,7 @@ impl Scrubber {
         }
     }
 
+    /// Whether all pages in `failed_checks` can be read again, and have their recorded checksums.
     pub(super) fn has_old_pages(&mut self, failed_checks: &FailedChecks) -> bool {
         let has_all = |slice: &Slice| {
             failed_checks.pages.iter().try_fold(true, |all, (&page, &sum)| {
@@ -207,12 +225,13 @@ impl Scrubber {
         self.with_slice(has_all).unwrap_or(false)
     }
 
-    /// Clears the damage `what`, unless something still supports it. Returns whether it has.
+    /// Clears the damage with this `description`, unless there is still evidence of damage. Returns
+    /// whether it was cleared.
     pub(super) fn clear_damage(&self, what: &str, why: &str) -> bool {
         let shared = &self.handle.inner.shared;
         let readers = &self.handle.inner.readers;
         let is_sound = !readers.is_unproven() && readers.unhealed().is_empty();
-        // The writer reports its own findings as a fault.
+        // The writer thread reports the damage that it finds as a fault.
         if !is_sound || shared.writer.fault.get().is_some() {
             return false;
         }
@@ -255,8 +274,8 @@ impl Scrubber {
     }
 }
 
-/// Whether a majority of the voters has applied the entry `index`. Each of them has then found the
-/// pages that the entry was made from.
+/// Whether a majority of the voters has applied the entry `index`. Each of those voters must have
+/// had the pages from which the entry was made.
 fn is_outvoted(voters_applied: &[Option<Index>], index: Index) -> bool {
     let agreeing = voters_applied.iter().filter(|applied| applied.is_some_and(|at| at >= index));
     agreeing.count() > voters_applied.len() / 2

@@ -1,20 +1,22 @@
 //! The `scrub` thread periodically reads the whole database to find corruption.
 //!
-//! It verifies each page's checksum, has SQLite check each table, and compares the content with the
-//! other nodes. It reads at low priority and a limited rate, in transactions of a few milliseconds.
-//! Reading heals what a peer can supply. A node with other damage refuses backups and snapshots,
-//! gives up leadership and reports that it is not ready.
+//! A scrub verifies each page's checksum, has SQLite check each table, and compares the content
+//! with the other nodes. It reads at low priority and a limited rate, in *slices*: read
+//! transactions of a few milliseconds. Reading a corrupt page *heals* it if a peer can supply the
+//! page. A node with other damage refuses backups and snapshots, gives up leadership and reports
+//! that it is not ready.
 //!
-//! Repairs run on the same thread, so they never overlap with a scrub.
+//! Repairs, which replace the whole database, run on the same thread, so they never overlap with a
+//! scrub.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `compare` | comparing digests across nodes |
 //! | `damage` | persisting known damage across restarts, with the checks that failed |
-//! | `error` | why a scrub, a repair or a request of a peer fails |
-//! | `healing` | recording and clearing damage; what the node does about it |
-//! | `rebuild` | a new file without the lost pages, if they hold no rows |
-//! | `repair` | replacing a damaged database with the leader's; pages and bodies for the peers |
+//! | `error` | why a scrub, a repair or a peer's request fails |
+//! | `healing` | recording and clearing damage, and choosing the remedy |
+//! | `rebuild` | building a new file without the lost pages, if they hold no rows |
+//! | `repair` | replacing a damaged database with the leader's; serving peers that need data |
 
 mod compare;
 mod damage;
@@ -51,18 +53,18 @@ pub(in crate::node) const TASKS_MAX: usize = 16;
 /// Delay of the first scrub, unless the interval is shorter. A machine is busy just after boot.
 const FIRST_AFTER: Duration = Duration::from_secs(3600);
 
-/// Most bytes read in one transaction: some milliseconds from a slow card.
+/// Limit on the bytes read in one transaction, which take some milliseconds from a slow SD card.
 const SLICE_BYTES_MAX: u64 = 4 << 20;
 
 /// Read transactions (slices) per second at a low rate. Each opens a connection.
 const SLICES_PER_SECOND: u64 = 2;
 
-/// Attempts per slice, because the limits on pinned snapshots can cancel one.
+/// Attempts per slice, because the limits on pinned (open) snapshots can cancel a slice.
 const ATTEMPTS: u32 = 5;
 
 const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
 
-/// Limit on the findings kept per scrub.
+/// Limit on the findings (reported problems) kept per scrub.
 const FINDINGS_MAX: usize = 100;
 
 /// The scrub thread's state.
@@ -74,21 +76,22 @@ struct Scrubber {
     waiting: Vec<TaskReply<ScrubError>>,
     /// Tasks that arrived during a scrub.
     later: VecDeque<ScrubTask>,
-    /// Whether a request has met damage during the running scrub.
+    /// Whether a request has read a corrupt page during the running scrub.
     is_alarmed: bool,
-    /// When the node next tries to get rid of its damage.
+    /// When the node next tries to heal or repair its damage.
     heal_at: Option<Instant>,
     differs_at: Option<PageMismatch>,
     rebuilds: RebuildAttempts,
 }
 
-/// An entry that was made from other pages than this node has.
+/// A log entry that cannot be applied, because it was made from different pages than this node has.
 #[derive(Clone, Copy)]
 struct PageMismatch {
     index: Index,
-    /// Whether the node has asked the voters about it. Only the first attempt logs an error.
+    /// Whether the node has asked the voters about the entry. Only the first attempt logs an error.
     was_checked: bool,
-    /// The database may have writes that the others lack, and has not been saved yet.
+    /// Whether the database may have writes that the other nodes do not have, and has not been
+    /// saved yet.
     needs_copy: bool,
 }
 
@@ -98,6 +101,7 @@ struct ScrubTotals {
     pages: u64,
     bytes: u64,
     findings: Vec<Finding>,
+    /// The tables whose structure could not be checked, each with the reason.
     skipped: Vec<(String, String)>,
     failed_checks: FailedChecks,
 }
@@ -156,6 +160,8 @@ impl Scrubber {
         }
     }
 
+    /// Waits for the next task, which may be a healing attempt or the scrub that is scheduled for
+    /// `due`.
     fn next(&mut self, due: Option<Instant>) -> ScrubTask {
         if let Some(task) = self.later.pop_front() {
             return task;
@@ -171,6 +177,7 @@ impl Scrubber {
         }
     }
 
+    /// Updates the scrub status that other threads can read.
     fn publish<T>(&self, change: impl FnOnce(&mut SharedScrub) -> T) -> T {
         change(&mut lock(&self.handle.inner.scrub))
     }
@@ -229,7 +236,8 @@ impl Scrubber {
                 }
                 checked => checked?,
             }
-            // What was found in a file says nothing of the one that has replaced it.
+            // If the database was replaced meanwhile, the findings concern the old file, so scrub
+            // again.
             if totals.findings.is_empty() || database == self.database_name() {
                 return Ok(totals);
             }
@@ -274,7 +282,7 @@ impl Scrubber {
             let (done, all) = (totals.pages, u64::from(pages));
             self.publish(|state| state.status.running = Some((done, all)));
             self.throttle(read.bytes, began)?;
-            // A scrub takes hours, and a damaged node must not wait for its end.
+            // A scrub takes hours, and a damaged node must not wait that long to be healed.
             if std::mem::take(&mut self.is_alarmed) {
                 self.check_unhealed();
             }
@@ -310,7 +318,8 @@ impl Scrubber {
         match self.with_slice(|slice| slice.check(table, goes_on.clone()))? {
             Structure::Skipped(why) => totals.skipped.push((table.to_owned(), why)),
             Structure::Checked(found) => {
-                // A page that cannot be read causes other findings. They only name its table.
+                // An unreadable page causes secondary findings here. They are used only to add the
+                // table's name to the finding for that page.
                 let is_news = totals.failed_checks.pages.is_empty();
                 for finding in found {
                     if is_news {
@@ -358,7 +367,7 @@ impl Scrubber {
 
     /// Sleeps long enough to keep within the rate limit.
     fn throttle(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
-        // A damaged node must soon know all pages that it lacks.
+        // A damaged node is not throttled, because it must quickly find all of its bad pages.
         let is_urgent = self.handle.inner.shared.damage().is_some();
         let time = match self.settings.rate {
             Some(rate) if !is_urgent => {
@@ -393,6 +402,7 @@ impl Scrubber {
         Err(ScrubError::Interrupted)
     }
 
+    /// Records or clears the damage according to a finished scrub, and publishes the report.
     fn conclude(&mut self, began: Instant, totals: ScrubTotals, comparison: Comparison) {
         let ScrubTotals { pages, bytes, mut findings, skipped, mut failed_checks } = totals;
         for (table, why) in &skipped {

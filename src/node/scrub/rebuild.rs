@@ -1,11 +1,14 @@
-//! Gets rid of lost pages that hold no rows, such as those of an index, if nobody has them.
+//! Rebuilds the database without damaged pages that hold no rows, such as those of an index, if no
+//! node can supply them.
 //!
-//! No entry can free such a page, because its checksum covers the old bytes. So the leader copies
-//! all rows into a new file, and loads that. It takes no writes meanwhile. The load is proposed only
-//! directly after the last entry in that file, so it cannot undo a write.
+//! No log entry can free such a page, because an entry's checksum covers the old bytes of the pages
+//! that it changes. The leader therefore copies all rows into a new file and *loads* it, which
+//! replaces the database on every node. It accepts no writes meanwhile. The load is proposed only
+//! directly after the last entry that the new file reflects, so it cannot undo a write.
 //!
 //! The statistics of `ANALYZE` count as an index. So does the index of a full-text table, unless
-//! that has the option `content`. On a single node, writes and backups first wait up to 5 seconds.
+//! the table has the option `content`. On a single node, writes and backups first wait up to 5
+//! seconds for the rebuild.
 
 use std::io;
 use std::path::Path;
@@ -23,16 +26,18 @@ use crate::node::salvage::{RemainsReplay, ReplayStart};
 use crate::os::{self, fs};
 use crate::salvage::{self, DamagedSnapshot, SalvageError};
 
-/// The scratch folder in the data directory.
+/// The temporary directory for a rebuild, inside the data directory.
 pub(super) const FOLDER: &str = "rebuilding";
 
-/// Time for another node to take the lead or to supply the pages, which costs much less.
+/// How long to wait for another node to become the leader or to supply the pages, which costs much
+/// less than a rebuild.
 const PEERS_WAIT: Duration = Duration::from_secs(10);
 
-/// Time after a failure. Each attempt holds up the writes.
+/// Delay after a failed attempt. It is long because each attempt blocks writes.
 const AGAIN_AFTER: Duration = Duration::from_mins(5);
 
-/// Two of these exist at a time: a copy of the pages, the new file, and the body of its load.
+/// The free space needed, as a multiple of the database's size. A rebuild makes three files (a copy
+/// of the pages, the new file, and the body of the load entry), of which two exist at a time.
 const FREE_SPACE_FACTOR: u64 = 2;
 
 #[derive(Debug, thiserror::Error)]
@@ -71,11 +76,12 @@ impl From<LoadError> for RebuildError {
     }
 }
 
-/// The attempts to get rid of the present damage.
+/// Tracks the attempts to rebuild the database for the current damage.
 #[derive(Default)]
 pub(super) struct RebuildAttempts {
     not_before: Option<Instant>,
-    /// The count of healed pages when rows were found lost. Only another page can change that.
+    /// The number of healed pages (restored from a peer or a backup) when a rebuild last found rows
+    /// to be lost. Another attempt is pointless until one more page has been healed.
     hopeless_at: Option<u64>,
 }
 
@@ -130,7 +136,8 @@ fn rebuild(node: &Handle, scratch: &Path) -> Result<(), RebuildError> {
     let applied = state.0.at().index;
     let mut remains = DatabaseRemains::of_state(&state, state.0.standing().clone(), scratch)?;
     drop(state);
-    // The writer cannot apply an entry that changes a lost page.
+    // Replay the remaining log entries on the copy, because the writer thread cannot apply an entry
+    // that changes a lost page.
     let last = inner.log.last();
     let body_of = |sha256: &str| {
         let path = inner.loads.body_refs.path_to_use(sha256).ok().flatten();

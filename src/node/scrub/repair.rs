@@ -1,12 +1,14 @@
-//! Replaces a damaged database with the leader's.
+//! Replaces a damaged database with the leader's, and answers the calls of peers that need data.
 //!
 //! The node's log and vote are intact and are kept, so it cannot vote twice. A leader first
-//! transfers leadership. The writer then stops applying, the leader sends its database as it would
-//! to a lagging follower, and the writer resumes from the snapshot's entry (`replacing`). Finally
-//! the content is compared with the other nodes again.
+//! transfers leadership. The writer thread then stops applying entries, the leader sends its
+//! database as it would to a lagging follower, and the writer resumes from the snapshot's entry.
+//! Finally the content is compared with the other nodes again.
 //!
-//! A peer may also ask for a single page, and whether this node is sound. A node of an older
-//! release refuses both calls, which counts as no answer.
+//! A peer requests the database with the call `state`, and a detached body (an entry's payload that
+//! is stored outside the log) with `body`. It may also request a single page with `page`, and ask
+//! with `sound` whether this node is free of damage. A node of an older release refuses the last
+//! two calls, which counts as no answer.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +47,7 @@ struct RepairRequest {
     /// For `state`: the database must be at this entry or a later one.
     #[serde(skip_serializing_if = "Option::is_none")]
     applied: Option<Index>,
-    /// For `body`: its name.
+    /// For `body`: the SHA-256 that identifies the body.
     #[serde(skip_serializing_if = "Option::is_none")]
     sha256: Option<String>,
 }
@@ -53,11 +55,12 @@ struct RepairRequest {
 /// The response to `state`.
 #[derive(Serialize, Deserialize)]
 struct RepairProgress {
-    /// Bytes of the database.
+    /// The bytes of the database that have been sent so far.
     sent: u64,
 }
 
-/// The response to `sound`. A damaged node names no entry.
+/// The response to `sound`: the last applied entry, and the last entry that changed the database.
+/// Both are `None` on a damaged node.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct SoundAnswer {
     pub(super) applied: Option<Index>,
@@ -89,7 +92,7 @@ pub(in crate::node) fn answer_state(
     Ok(json!(RepairProgress { sent: sent.map_or(0, |(sent, _)| sent) }))
 }
 
-/// Handles a member's request for a body.
+/// Handles a member's request for a detached body.
 pub(in crate::node) fn answer_body(
     handle: &Handle,
     request: &Value,
@@ -231,7 +234,8 @@ impl Scrubber {
     }
 }
 
-/// Handles a member's request for a page. A damaged node answers too, because the page is checked.
+/// Handles a member's request for a page. A damaged node answers too, because the page is verified
+/// against the requested checksum.
 pub(in crate::node) fn answer_page(
     handle: &Handle,
     request: &Value,
@@ -243,7 +247,7 @@ pub(in crate::node) fn answer_page(
     Ok(json!(PageAnswer { bytes: STANDARD.encode(bytes) }))
 }
 
-/// Handles the call `sound`: the last entry applied, if the database has no known damage.
+/// Handles the call `sound`. Returns the last applied entry, if the database has no known damage.
 pub(in crate::node) fn answer_sound(handle: &Handle) -> Value {
     let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
     let is_sound = shared.damage().is_none() && readers.unhealed().is_empty();

@@ -1,4 +1,8 @@
-//! The progress of a session's batch of statements, and why it pauses or fails.
+//! The progress of a session's batch of steps (statements), and the reasons for which it pauses or
+//! fails.
+//!
+//! `Session::advance` runs steps until it needs another thread, and then returns a `BatchWait`. Its
+//! caller does the waiting and resumes with the same `BatchProgress`.
 
 use std::sync::Arc;
 
@@ -7,24 +11,25 @@ use crate::db::session::{SessionStep, SessionStepResult};
 use crate::memory::MemoryShortage;
 use crate::node::requests::{ProposeError, ReadError};
 
-/// A batch, and how far it has got.
+/// The steps of a batch, and the results of those that have finished.
 pub(in crate::node) struct BatchProgress {
     pub(super) steps: Arc<[SessionStep]>,
     pub(in crate::node) done: Vec<SessionStepResult>,
     pub(super) succeeded: Vec<bool>,
 }
 
-/// What a batch needs to go on.
+/// What a batch must wait for before it can continue.
 pub(in crate::node) enum BatchWait {
     /// All steps are done.
     Nothing,
-    /// A read index, after which the caller sets the request's `is_fresh`.
+    /// A Raft read index, so that reads see all acknowledged writes. The caller then sets the
+    /// request's `is_fresh`.
     ReadIndex,
-    /// The writer's answer to this request.
+    /// The writer thread's answer to this request.
     Writer(Arc<SessionRequest>),
 }
 
-/// Why a batch has no results. The session cannot go on.
+/// An error that fails a whole batch. The session cannot be used afterwards.
 #[derive(Debug)]
 pub(crate) enum SessionError {
     Read(ReadError),
@@ -45,13 +50,13 @@ impl BatchProgress {
 
 /// Where a step runs.
 pub(super) enum StepRoute {
-    /// It needs no connection.
+    /// The step needs no connection, and this is its result.
     Done(SessionStepResult),
     Reader,
     Writer,
 }
 
-/// Whether a step writes before the transaction may end.
+/// Whether one of the `later` steps writes before the first one that may end the transaction.
 pub(super) fn writes_before_end(later: &[SessionStep]) -> bool {
     let is_inside = |step: &&SessionStep| !step.class().is_end();
     later.iter().take_while(is_inside).any(|step| step.class().is_write())

@@ -1,14 +1,17 @@
-//! What a kill does to a session: its transaction is lost, as after a timeout.
+//! Handles the kill of a session's running work by a user. The session's transaction is rolled back
+//! and marked as lost, as after a timeout, so that its statements fail until the client ends it.
 
 use super::session::Session;
 use crate::db::session::StepError;
 
 impl Session {
-    /// Whether it has a transaction that can still commit.
+    /// Whether the session has a transaction that can still commit.
     pub(in crate::node) fn is_open(&self) -> bool {
         !self.is_autocommit() && self.loss().is_none()
     }
 
+    /// Removes finished work from the list of running work. If the work was killed, marks the open
+    /// transaction as lost.
     pub(super) fn notice_kill(&mut self) {
         if let Err(why) = self.work.finish_if_over(self.is_open())
             && self.is_open()
@@ -17,7 +20,8 @@ impl Session {
         }
     }
 
-    /// Ends work that has failed. Returns whether it was killed, which is then its only error.
+    /// Ends the session's work after a failure. Returns whether it was killed, in which case the
+    /// kill is the only error to report.
     pub(in crate::node) fn has_failed_by_kill(&mut self) -> bool {
         let Err(why) = self.work.finish() else { return false };
         if self.work.is_transaction {
@@ -27,7 +31,8 @@ impl Session {
     }
 
     fn lose_by_kill(&mut self, why: &str) {
-        // An application runs a transaction again after the other codes of a loss.
+        // Use a distinct code, because applications retry a transaction after the other codes for a
+        // lost transaction.
         self.lose(StepError::new("TRANSACTION_KILLED", &format!("{why}; send ROLLBACK")));
     }
 }

@@ -1,7 +1,9 @@
-//! A session's place in the list of running work.
+//! Keeps a session's entry in the node's list of running work, from which users can inspect and
+//! kill it.
 //!
-//! A transaction has one id through all its requests. What follows a commit or a rollback gets a
-//! new one. A kill also fails the rest of the request, which may rely on what was killed.
+//! A transaction keeps one work id through all its requests. The statements after a commit or a
+//! rollback get a new id. A kill also fails the remaining statements of the request, because they
+//! may rely on the work that was killed.
 
 use std::sync::Arc;
 
@@ -10,19 +12,20 @@ use crate::db::running::{self, ListedWork, WorkClient, WorkKind, WorkList, WorkP
 use crate::db::session::StepError;
 use crate::util::error_code::KILLED_STEP;
 
+/// A session's entry in the list of running work.
 #[derive(Default)]
 pub(crate) struct SessionWork {
-    /// Set during a request.
+    /// The client of the current request. `None` between requests.
     client: Option<WorkClient>,
     listed: Option<ListedWork>,
     /// Whether a transaction was open before the latest step.
     pub(super) is_transaction: bool,
-    /// The error for the rest of the request.
+    /// After a kill, the error for the remaining steps of the request.
     pub(super) refusal: Option<StepError>,
 }
 
 impl SessionWork {
-    /// Makes it this thread's work until [`Self::end_request`].
+    /// Makes this session's work the current work of this thread, until [`Self::end_request`].
     pub(crate) fn begin_request(&mut self, client: WorkClient) {
         if let Some(work) = &self.listed {
             let mut facts = work.facts();
@@ -32,7 +35,7 @@ impl SessionWork {
         self.client = Some(client);
     }
 
-    /// Lists the next step. `is_open` says whether it is a part of a transaction.
+    /// Shows the next step in the list. `is_open` is whether that step is part of a transaction.
     pub(super) fn show(&mut self, list: &WorkList, progress: &BatchProgress, is_open: bool) {
         self.is_transaction = is_open;
         let (Some(client), None) = (&self.client, &self.refusal) else { return };
@@ -45,27 +48,29 @@ impl SessionWork {
         }
     }
 
-    /// Keeps the last statement of a batch in view while its transaction is idle.
+    /// Keeps the last statement of a batch visible in the list while its transaction is idle.
     pub(in crate::node) fn show_last(&self, progress: &BatchProgress) {
         if let Some((work, last)) = self.listed.as_ref().zip(progress.steps.last()) {
             work.show_text(&last.statement.sql);
         }
     }
 
-    /// Takes work out of the list that is killed, committed or rolled back.
+    /// Removes the work from the list if it was killed, committed or rolled back. Fails if it was
+    /// killed.
     pub(super) fn finish_if_over(&mut self, is_open: bool) -> Result<(), String> {
         let Some(work) = &self.listed else { return Ok(()) };
         let has_ended = !is_open && (self.is_transaction || !work.is_open());
         if has_ended || work.is_killed() { self.finish() } else { Ok(()) }
     }
 
-    /// Takes the work out of the list. Fails if it is killed.
+    /// Removes the work from the list. Fails with the kill's message if it was killed.
     pub(super) fn finish(&mut self) -> Result<(), String> {
         self.listed.take().map_or(Ok(()), |work| work.finish()).inspect_err(|why| {
             self.refusal = self.client.is_some().then(|| StepError::new(KILLED_STEP, why));
         })
     }
 
+    /// Ends a request. A transaction that `is_open` stays in the list as idle.
     pub(in crate::node) fn end_request(&mut self, is_open: bool) {
         (self.client, self.refusal, self.is_transaction) = (None, None, is_open);
         self.listed.take_if(|_| !is_open);

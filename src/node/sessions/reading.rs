@@ -1,4 +1,8 @@
-//! Runs a session's step on a reader, and keeps the snapshot of its transaction.
+//! Runs one step (statement) of a session on a pooled read connection.
+//!
+//! A session normally returns the connection after each step. Once a transaction has read, the
+//! session keeps the connection, so that later steps see the same snapshot. Before that, it keeps
+//! only the transaction's BEGIN and savepoint statements, and replays them on the next connection.
 
 use super::batch::SessionError;
 use super::request::{LOST, lost};
@@ -11,11 +15,12 @@ use crate::db::session_reader::RowStream;
 use crate::memory::MemoryJob;
 use crate::node::shared::SharedState;
 
-/// The stack and the buffers of a read.
+/// Memory for the stack and the buffers of a read.
 const READ_BYTES: u64 = 128 << 10;
 
 impl Session {
-    /// Runs a step on a reader. Returns `None` if it needs the draft.
+    /// Runs a step on a read connection. Returns `None` if the step must run on the writer thread
+    /// instead.
     pub(super) fn read(
         &mut self,
         step: &SessionStep,

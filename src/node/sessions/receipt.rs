@@ -1,8 +1,9 @@
-//! What a log entry records about a batch that was sent with a ticket.
+//! The receipt that a log entry records for a batch of statements that was sent with a ticket.
 //!
-//! A client whose response is lost gets these facts from the log of any later leader. Error
-//! messages and returned values other than integers are left out, because they may quote values
-//! that never reached the database. See `api/hrana/tickets` for the protocol.
+//! A ticket is an id that a client obtains before it sends a batch. If the response is lost, any
+//! later leader can search its log for that id and return the receipt. Error messages and returned
+//! values other than integers are omitted, because they may quote values that never reached the
+//! database. See `api::hrana::tickets` for the protocol.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,8 @@ use crate::db::calls::{CallResult, SessionCall};
 use crate::db::session::{SessionStepResult, StepOutput};
 use crate::raft::Term;
 
-/// Enough for the keys of a small `INSERT ... RETURNING`, while an entry grows by little.
+/// Limit on recorded values. It is enough for the keys of a small `INSERT ... RETURNING`, and adds
+/// little to an entry.
 const RETURNED_VALUES_MAX: usize = 100;
 
 /// A ticket whose batch is running. The batch can commit only while a reference to this exists.
@@ -22,7 +24,7 @@ pub(crate) struct ActiveTicket {
     pub(crate) term: Term,
 }
 
-/// How far a batch had got at a commit. The short names save space in the log.
+/// The progress of a batch at one of its commits. The short serialised names save space in the log.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct CommitReceipt {
@@ -44,11 +46,11 @@ pub(crate) struct CommitReceipt {
     pub(crate) values: Option<Vec<i64>>,
 }
 
-/// What the log shows about the batch of a ticket.
+/// What the log shows about a ticket's batch.
 pub(crate) enum TicketOutcome {
     Committed(CommitReceipt),
     NotCommitted,
-    /// The log lacks entries that could hold a receipt, or there are too many to search.
+    /// Entries that could hold a receipt are no longer in the log, or there are too many to search.
     Unknown,
 }
 
@@ -79,7 +81,7 @@ impl CommitReceipt {
         receipt
     }
 
-    /// The field of a recorded request that holds this receipt.
+    /// Encodes this receipt as a field of the request's record in the log entry.
     pub(super) fn encode(&self, ticket_id: u64) -> String {
         field_prefix(ticket_id) + &serde_json::to_string(self).expect("it has no map")
     }
@@ -100,7 +102,7 @@ impl CommitReceipt {
     }
 }
 
-/// What precedes each receipt of this ticket in an entry.
+/// Returns the prefix that precedes each receipt of this ticket in an entry.
 pub(in crate::node) fn field_prefix(ticket_id: u64) -> String {
     format!("t{ticket_id:016x}")
 }

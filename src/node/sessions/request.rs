@@ -1,4 +1,8 @@
 //! A session's request to the writer thread, and the token that identifies its write transaction.
+//!
+//! The session and the writer share a `SessionRequest`: the session describes the steps
+//! (statements) to run, and the writer stores their results in it. The writer keeps only a weak
+//! reference to the token, so dropping a session rolls its transaction back.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -12,36 +16,40 @@ use crate::db::session::StepError;
 use crate::os;
 use crate::raft::EntryId;
 
-/// A session's call to the writer.
+/// A session's request that the writer thread run the remaining steps of a batch.
 pub(in crate::node) struct SessionRequest {
     pub(in crate::node) call: SessionCall,
-    /// `SessionCall::recorded_bytes`, which walks all steps and so is not left to the writer.
+    /// The value of `SessionCall::recorded_bytes`. It is computed in advance, because it walks all
+    /// steps and would slow the writer.
     pub(in crate::node) recorded_bytes: usize,
     pub(in crate::node) token: Arc<TransactionToken>,
     pub(super) baton: Option<u64>,
     pub(in crate::node) ticket: Option<Arc<ActiveTicket>>,
-    /// The last change that the transaction's snapshot holds, if it has read one.
+    /// The last entry that changed data in the transaction's snapshot, if the transaction has read.
     pub(in crate::node) read_at: Option<EntryId>,
-    /// The locks of that snapshot.
+    /// The named locks as that snapshot saw them.
     pub(in crate::node) locks: SeenLocks,
-    /// The writer fills this each time it runs the call. It counts once the caller has its answer.
+    /// The writer stores the result here each time it runs the call. The result is final only once
+    /// the caller has received its answer.
     pub(in crate::node) called: Mutex<Option<CallResult>>,
 }
 
 impl SessionRequest {
-    /// Whether it takes the write lease and keeps it.
+    /// Whether the call begins a transaction and leaves it open, and so keeps the write lease (the
+    /// exclusive right to write).
     pub(in crate::node) fn opens(&self) -> bool {
         let rest = self.call.rest();
         rest[0].class().begins() && !rest.iter().any(|step| step.class().commits())
     }
 
-    /// The memory of the rows that the call has returned.
+    /// Returns the memory used by the rows that the call has returned.
     pub(in crate::node) fn result_bytes(&self) -> u64 {
         let called = os::lock(&self.called);
         called.as_ref().map_or(0, |called| called.results.bytes - self.call.results.bytes)
     }
 
-    /// Takes the statements for the log entry, and adds their sender and the receipt of a commit.
+    /// Takes the statements to record in the log entry, and adds their sender. A commit under a
+    /// ticket also gets its receipt.
     pub(in crate::node) fn take_asked(&self) -> Asked {
         let mut called = os::lock(&self.called);
         let asked = called.as_mut().map(|called| std::mem::take(&mut called.asked));
@@ -59,26 +67,28 @@ impl SessionRequest {
     }
 }
 
-/// Names a write transaction. The writer rolls it back once its session has dropped this.
+/// Identifies a write transaction. The writer rolls the transaction back once the session has
+/// dropped this token.
 #[derive(Debug)]
 pub(in crate::node) struct TransactionToken {
     pub(in crate::node) sender: SessionClient,
-    /// Why the writer has rolled it back.
+    /// The reason why the writer has rolled the transaction back, if it has.
     pub(in crate::node) loss: OnceLock<StepError>,
 }
 
-/// Who sends a session's requests.
+/// The client that sends a session's requests.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionClient {
-    /// `None` if nobody has verified a name.
+    /// The authenticated user. `None` if no name was verified.
     pub(crate) user: Option<String>,
-    /// What the log keeps with its writes.
+    /// The description of the sender that the log stores with its writes.
     pub(crate) recorded: Option<WriteSender>,
-    /// That of the client, or of the node that forwards its requests.
+    /// The address of the client, or of the node that forwards its requests.
     pub(crate) address: SocketAddr,
 }
 
-/// The error for every statement of a transaction that the node has rolled back.
+/// Builds the error for every statement of a lost transaction, which is one that the node has
+/// rolled back.
 pub(crate) fn lost(code: &'static str, why: &str) -> StepError {
     let message = format!(
         "the transaction was rolled back, and nothing of it was written: {why}; send ROLLBACK, \
@@ -87,5 +97,5 @@ pub(crate) fn lost(code: &'static str, why: &str) -> StepError {
     StepError::new(code, &message)
 }
 
-/// The code of a loss that was no time-out.
+/// The error code of a transaction that was lost for a reason other than a timeout.
 pub(crate) const LOST: &str = "TRANSACTION_LOST";

@@ -9,29 +9,31 @@ use crate::db::readers::Gone;
 use crate::db::session_step::ResultBudget;
 use crate::memory::{self, MemoryTimeout, Reservation};
 
-/// Smaller results are not charged to the pool.
+/// Growth of the results below this size is not charged to the memory pool.
 const UNCHARGED_BYTES: u64 = 16 << 10;
 
-/// One request of a session, which may hold several batches.
+/// The state of one request of a session, which may contain several batches of statements.
 pub(crate) struct ClientRequestState {
     pub(crate) sender: SessionClient,
-    /// The nonce of its baton, if it continues a transaction. The log keeps it with the commit.
+    /// The nonce of the request's baton (the Hrana protocol's session token), if it continues a
+    /// transaction. The log stores the nonce with the commit.
     pub(crate) baton: Option<u64>,
     pub(crate) ticket: Option<Arc<ActiveTicket>>,
     pub(crate) may_write: bool,
-    /// Whether its protocol lets the client ask if a transaction is open.
+    /// Whether the request's protocol lets the client check if a transaction is open.
     pub(crate) sees_autocommit: bool,
+    /// Tests whether the client has disconnected.
     pub(crate) gone: Gone,
     pub(crate) memory_timeout: MemoryTimeout,
     pub(crate) query_time_max: Option<Duration>,
-    /// The limit of a statement in the draft; 0 means the default.
+    /// The limit on SQLite instructions for a statement on the writer thread. 0 means the default.
     pub(crate) instructions_max: u64,
     pub(crate) results: ResultBudget,
     /// Whether this node has applied all writes that were acknowledged before the request.
     pub(crate) is_fresh: bool,
-    /// Whether the request has committed anything, so that it must not be sent again.
+    /// Whether the request has committed anything, in which case it must not be sent again.
     pub(crate) has_committed: bool,
-    /// The memory of the results.
+    /// The memory reservation for the results.
     pub(crate) held: Option<Reservation>,
 }
 

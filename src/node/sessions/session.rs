@@ -1,7 +1,13 @@
-//! One session, and how it runs a batch: on a reader where it can, and in the draft where it must.
+//! `Session`, a client's logical SQLite connection, and how it runs a batch of steps (statements).
 //!
-//! [`Session::advance`] returns what it needs from other threads instead of waiting for it. So the
-//! simulation can drive the same code as `handle/sessions`.
+//! Each step runs on a pooled read connection if possible. Otherwise it is sent to the writer
+//! thread, which runs it in the draft (the leader's copy-on-write overlay of the database).
+//! [`Session::advance`] never waits for another thread. It returns what it needs instead, so that
+//! the simulation can drive the same code as `handle::sessions`.
+//!
+//! A transaction that the node rolls back on its own initiative, for example after a timeout or a
+//! change of leader, is *lost*. Its statements fail until the client sends COMMIT or ROLLBACK,
+//! because they would otherwise commit one by one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,50 +34,56 @@ use crate::raft::EntryId;
 use crate::util::injected_bug::{InjectedBug, planted};
 use crate::util::sql_cause::NOT_PERMITTED;
 
-/// A session and its entry in the table, without what they point to.
+/// The size of a session and its entry in the session table, excluding what they point to.
 const SESSION_BYTES: u64 = 1 << 10;
 
-/// A transaction that has more statements of control before its first write moves into the draft.
+/// A transaction with more control statements (such as savepoints) than this before its first write
+/// moves to the writer thread.
 const OPENING_MAX: usize = 1_000;
 
 /// A client's logical connection. Dropping it rolls its transaction back.
 pub(crate) struct Session {
     pub(crate) context: SessionContext,
-    /// The SQL that the client has stored, by its number.
+    /// The SQL texts that the client has stored, by their id.
     pub(crate) texts: BTreeMap<i32, String>,
     pub(super) transaction: TransactionState,
-    /// The steps that were answered since the last one began outside a transaction, with that one.
+    /// The number of steps finished since the last step that began outside a transaction, including
+    /// that step.
     latest_steps: usize,
-    /// Keeps the leadership here during a request, and between those of a transaction.
+    /// Delays leadership transfers during a request, and between the requests of a transaction.
     pub(in crate::node) permit: Option<RequestPermit>,
-    /// The mark of the node that has forwarded its last request.
+    /// The id of the node that forwarded the session's last request, if any.
     pub(crate) forwarder: Option<u64>,
     pub(crate) work: SessionWork,
 }
 
 pub(super) enum TransactionState {
     None,
-    /// It has not written.
+    /// A transaction that has not written.
     ReadTransaction(ReadTransaction),
-    /// It is open in the draft.
+    /// A transaction that is open in the draft.
     WriteTransaction(Arc<TransactionToken>),
-    /// The node has rolled it back, and the client has not ended it.
+    /// The node has rolled the transaction back, and the client has not ended it yet.
     Lost(StepError),
 }
 
 pub(super) struct ReadTransaction {
-    /// Its BEGIN, savepoints and their ends. They give any connection the same transaction.
+    /// The transaction's BEGIN and savepoint statements. Replaying them recreates the transaction
+    /// on any connection.
     pub(super) opening: Vec<String>,
     pub(super) is_read_only: bool,
-    /// The database file. A restore gives it another name.
+    /// The path of the database file. A restore changes the path, which reveals that the
+    /// transaction is outdated.
     pub(super) file: PathBuf,
-    /// Set from its first read on.
+    /// Set by the transaction's first read.
     pub(super) snapshot: Option<Box<ReadSnapshot>>,
 }
 
 pub(super) struct ReadSnapshot {
     pub(super) reader: SessionReader,
-    /// The last change before it. In a race it may hold a later one, which only fails its write.
+    /// The last entry that changed data before the snapshot was taken. In a race the snapshot may
+    /// include a later change, which is safe because it only makes the transaction's first write
+    /// fail.
     pub(super) changed: EntryId,
 }
 
@@ -88,17 +100,19 @@ impl Session {
         }
     }
 
-    /// Stands for a session that this leader does not have, until its client ends the transaction.
+    /// Creates a stand-in for a session that this leader does not have. Its statements fail with
+    /// `loss` until the client ends the transaction.
     pub(crate) fn lost(context: SessionContext, loss: StepError) -> Self {
         Self { transaction: TransactionState::Lost(loss), ..Self::new(context) }
     }
 
-    /// False also for a lost transaction, so that its client does not take it for committed.
+    /// Whether no transaction is open. Returns false for a lost transaction, so that its client
+    /// does not mistake it for committed.
     pub(crate) fn is_autocommit(&self) -> bool {
         matches!(self.transaction, TransactionState::None)
     }
 
-    /// How many of its latest steps belong to a transaction that the client has not ended.
+    /// Returns how many of the latest steps belong to a transaction that the client has not ended.
     pub(crate) fn uncommitted_steps(&self) -> usize {
         if self.is_autocommit() { 0 } else { self.latest_steps }
     }
@@ -107,10 +121,12 @@ impl Session {
         if let TransactionState::Lost(loss) = &self.transaction { Some(loss) } else { None }
     }
 
-    /// Answers a step of a lost transaction. Returns `None` if the step belongs to none.
+    /// Produces the result of a step in a lost transaction. Returns `None` if no transaction is
+    /// lost.
     ///
-    /// A failed COMMIT ends the transaction, because pools send nothing more. Other clients send
-    /// ROLLBACK then, whose error would hide the first one.
+    /// A failed COMMIT ends the transaction, because connection pools send nothing after it. Other
+    /// clients follow it with ROLLBACK, which succeeds, because its error would hide the COMMIT's
+    /// error.
     fn answer_lost(&mut self, step: &SessionStep) -> Option<SessionStepResult> {
         let class = step.class();
         let loss = match self.loss() {
@@ -139,7 +155,8 @@ impl Session {
         }
     }
 
-    /// Answers steps without a leader. Only the ROLLBACK of a lost transaction succeeds.
+    /// Produces results for steps when there is no leader. They fail with `unserved`, except for
+    /// the ROLLBACK of a lost transaction.
     pub(crate) fn refuse_steps(
         &mut self,
         steps: &[SessionStep],
@@ -163,12 +180,14 @@ impl Session {
         steps.iter().map(answer).collect()
     }
 
-    /// Whether it holds the write lease, as far as it knows.
+    /// Whether the session holds the write lease (the exclusive right to write), as far as it
+    /// knows.
     pub(crate) fn is_writing(&self) -> bool {
         matches!(&self.transaction, TransactionState::WriteTransaction(token) if token.loss.get().is_none())
     }
 
-    /// Whether all of it fits into a token.
+    /// Whether the whole session fits into the token that is given to the client, so that the node
+    /// need not store it.
     pub(crate) fn is_portable(&self) -> bool {
         self.is_autocommit() && self.texts.is_empty() && !self.context.has_temporary()
     }
@@ -178,12 +197,12 @@ impl Session {
         reading.snapshot.as_ref().map(|snapshot| &snapshot.reader)
     }
 
-    /// Whether it keeps files open.
+    /// Whether the session keeps files open.
     pub(super) fn has_connection(&self) -> bool {
         self.reader().is_some() || self.context.has_temporary()
     }
 
-    /// The memory that it takes between two requests.
+    /// Returns the memory that the session occupies between two requests.
     pub(super) fn bytes(&self) -> u64 {
         let opening = match &self.transaction {
             TransactionState::ReadTransaction(reading) => reading.opening.as_slice(),
@@ -239,6 +258,7 @@ impl Session {
         progress.push(done);
     }
 
+    /// Marks a read transaction as lost if its snapshot is no longer usable.
     fn notice_loss(&mut self, readers: &Readers) {
         let why = match &self.transaction {
             TransactionState::ReadTransaction(reading) if reading.file != readers.path() => {
@@ -258,6 +278,7 @@ impl Session {
             if slips { TransactionState::None } else { TransactionState::Lost(loss) };
     }
 
+    /// Decides where `step` runs. `later` holds the remaining steps of the batch.
     fn route(&mut self, step: &SessionStep, later: &[SessionStep]) -> StepRoute {
         let nothing = || StepRoute::Done(SessionStepResult::Ran(StepOutput::default()));
         if let StepAction::Invalid(failure) = &step.kind {
@@ -291,7 +312,8 @@ impl Session {
             {
                 StepRoute::Writer
             }
-            // A transaction that writes in the same batch takes no snapshot, which could go stale.
+            // A transaction that writes in the same batch starts on the writer, because a snapshot
+            // could become stale.
             (TransactionState::None, StatementClass::Begin | StatementClass::Savepoint)
                 if writes_before_end(later) =>
             {
@@ -304,6 +326,8 @@ impl Session {
         }
     }
 
+    /// Returns the failure for a step that needs the writer, if the transaction or the user may not
+    /// write.
     fn refuse_write(
         &self,
         step: &SessionStep,
@@ -354,7 +378,8 @@ impl Session {
         SessionRequest { call, recorded_bytes, token, baton, ticket, read_at, locks, called }
     }
 
-    /// Takes in the writer's answer to a request.
+    /// Processes the writer's answer to a request. A definite failure inside a transaction marks it
+    /// as lost. An unknown outcome, or a failure outside a transaction, is returned as an error.
     pub(in crate::node) fn accept_answer(
         &mut self,
         (progress, request_state): (&mut BatchProgress, &mut ClientRequestState),
@@ -399,7 +424,8 @@ impl Session {
         request_state.charge_results();
         request_state.has_committed |= end == CallEnd::Committed;
         match end {
-            // The client would send the rest of its transaction, and each statement would commit.
+            // Treat the transaction as lost. This client cannot see the rollback, so it would send
+            // the rest of its transaction, and each statement would commit.
             CallEnd::RolledBack if has_failed && !request_state.sees_autocommit => {
                 self.lose(lost(LOST, "a constraint or a trigger has rolled it back"));
                 self.end_lost(progress.steps[progress.done.len() - 1].class());

@@ -1,7 +1,9 @@
-//! The sessions that wait on the leader for their next request.
+//! Stores idle sessions on the leader between their requests.
 //!
-//! A request takes its session out, and puts it back under a new key. So a key works once. When the
-//! table is full, the session that has waited longest goes.
+//! A session is the state of one client connection, such as its open transaction. Each request
+//! takes its session out of the table and puts it back under a new key, so a key works only once.
+//! When the table is full, the session that has been idle longest is evicted, unless it has a write
+//! transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,19 +18,21 @@ use crate::node::shared::SharedValue;
 use crate::os;
 use crate::raft::Term;
 
-/// The memory of all waiting sessions, unless the budget allows less.
+/// Limit on the memory of all idle sessions, unless the memory budget allows less.
 const BYTES_MAX: u64 = 128 << 20;
 
-/// Sessions with a snapshot or temporary objects. Each keeps up to three files open.
+/// Limit on idle sessions with a snapshot or temporary objects. Each keeps up to three files open.
 const CONNECTIONS_MAX: usize = 128;
 
-/// A smaller session is not charged to the pool, whose lock is slow with hundreds of clients.
+/// A session up to this size is not charged to the memory pool, whose lock is slow with hundreds of
+/// clients.
 const UNCHARGED_BYTES: u64 = 4 << 10;
 
-/// How long a snapshot may wait while the disk is short of space. It keeps the WAL from shrinking.
+/// How long a session with a snapshot may stay idle while disk space is low, because the snapshot
+/// keeps the WAL from shrinking.
 const SHORT_OF_DISK_IDLE_MAX: Duration = Duration::from_secs(5);
 
-/// Names a waiting session.
+/// Identifies an idle session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionKey {
     number: u64,
@@ -43,7 +47,7 @@ pub(in crate::node) struct Sessions {
 
 #[derive(Default)]
 struct SessionTable {
-    /// By the number in their key, so the first has waited longest.
+    /// The sessions by the number in their key, so that the first has been idle longest.
     waiting: BTreeMap<u64, IdleSession>,
     last_number: u64,
     bytes: u64,
@@ -88,7 +92,7 @@ impl Sessions {
         table
             .waiting
             .insert(number, IdleSession { session, secret, user, term, since, bytes, _held });
-        // Closing connections takes long, so not under the lock.
+        // Unlock before `evicted` is dropped, because closing connections is slow.
         drop(table);
         SessionKey { number, secret }
     }
@@ -120,7 +124,8 @@ impl Sessions {
         });
     }
 
-    /// Drops the transactions whose last request came through this node. Returns their number.
+    /// Drops the transactions whose last request came through the node `forwarder`. Returns how
+    /// many there were.
     pub(in crate::node) fn end_forwarded(&self, forwarder: u64) -> usize {
         self.drop_all(&|it| it.session.forwarder == Some(forwarder) && !it.session.is_autocommit())
     }
@@ -134,7 +139,8 @@ impl Sessions {
         over.len()
     }
 
-    /// Frees the snapshots and the write lease of killed transactions. Their clients learn why.
+    /// Releases the snapshots and the write lease of killed transactions. The sessions remain, so
+    /// that their clients receive the reason.
     pub(in crate::node) fn drop_killed(&self) {
         let SessionTable { waiting, connections, .. } = &mut *os::lock(&self.table);
         for IdleSession { session, .. } in waiting.values_mut().filter(|it| it.session.is_open()) {
@@ -147,7 +153,7 @@ impl Sessions {
         }
     }
 
-    /// The number of waiting sessions, and their memory.
+    /// Returns the number of idle sessions, and their memory in bytes.
     pub(in crate::node) fn size(&self) -> (usize, u64) {
         let table = os::lock(&self.table);
         (table.waiting.len(), table.bytes)

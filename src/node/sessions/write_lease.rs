@@ -1,7 +1,11 @@
-//! Decides when a transaction loses the write lease, its exclusive right to write.
+//! Decides when an open transaction loses the write lease, its exclusive right to write.
 //!
-//! A running statement is never cut short here, and a COMMIT that follows it at once still counts.
-//! Otherwise no long migration could succeed beside other writes.
+//! Only one transaction can write at a time, so a slow or absent client would block all other
+//! writes. The writer thread therefore checks the limits here between the transaction's statements.
+//!
+//! A running statement is never interrupted by these limits, and a COMMIT that follows it
+//! immediately is still accepted. Otherwise a long migration could never succeed concurrently with
+//! other writes.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +14,12 @@ use crate::duration;
 /// How long a transaction that has blocked others for too long may take to send its COMMIT.
 const COMMIT_GRACE: Duration = Duration::from_secs(1);
 
-/// The limits of sessions. `None` means no limit.
+/// The time limits of sessions. `None` means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SessionLimits {
-    /// The pause between two requests of a session that the leader keeps.
+    /// The longest pause between two requests of a session that the leader stores.
     pub(crate) idle_max: Option<Duration>,
-    /// That pause in a write transaction, while another write waits.
+    /// The longest pause in a write transaction while another write is waiting.
     pub(crate) blocking_idle_max: Option<Duration>,
     /// How long other writes may wait for one transaction.
     pub(crate) blocking_max: Option<Duration>,
@@ -48,19 +52,19 @@ pub(in crate::node) enum LeaseExpiry {
 /// What the transaction does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum NextStatement {
-    /// Its client has not sent anything.
+    /// The client has not sent anything.
     Nothing,
     Statement,
-    /// It commits or rolls back.
+    /// The transaction commits or rolls back.
     End,
 }
 
-/// The times of the transaction that holds the write lease.
+/// The timers of the transaction that holds the write lease.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct WriteLease {
-    /// When its client got the last answer.
+    /// When the transaction's client received its last response.
     answered_at: Instant,
-    /// Since when another write waits.
+    /// The time since which another write has been waiting.
     blocks_since: Option<Instant>,
 }
 
@@ -77,6 +81,7 @@ impl WriteLease {
         self.blocks_since = has_waiters.then(|| self.blocks_since.unwrap_or(now));
     }
 
+    /// Returns the limit that the transaction has exceeded at `now`, if any.
     pub(in crate::node) fn expiry(
         &self,
         limits: &SessionLimits,
@@ -109,7 +114,7 @@ impl WriteLease {
 mod tests {
     use super::*;
 
-    /// The overrun at `now`, with all times in seconds.
+    /// Evaluates the default limits at `now`, with all times in seconds.
     fn expiry(
         answered: u64,
         waits: Option<u64>,

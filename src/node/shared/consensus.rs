@@ -1,4 +1,5 @@
-//! What the consensus thread publishes: its role, its log and its peers' progress.
+//! The state that the consensus thread publishes for other threads: its role, its log position, the
+//! progress of its peers, and its last contact with the leader.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +19,7 @@ pub(in crate::node) struct RaftView {
     pub(in crate::node) commit: Index,
     pub(in crate::node) last: EntryId,
     pub(in crate::node) log: LogSummary,
-    /// See `raft::doubt`.
+    /// This node may have lost log entries or its vote. See `raft::doubt`.
     pub(in crate::node) is_in_doubt: bool,
     pub(in crate::node) membership: Membership,
     pub(in crate::node) membership_index: Index,
@@ -29,7 +30,7 @@ pub(in crate::node) struct RaftView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct ReplicationState {
     pub(in crate::node) has_others: bool,
-    /// A member has not answered this leader for an election timeout.
+    /// A member has not responded to this leader for an election timeout.
     pub(in crate::node) has_silent: bool,
     /// The highest index held by all responsive members.
     pub(in crate::node) held_by_live: Option<Index>,
@@ -40,15 +41,16 @@ pub(in crate::node) struct ReplicationState {
 #[derive(Debug, Default)]
 pub(in crate::node) struct SharedConsensus {
     raft: Mutex<RaftView>,
-    /// This node is the leader and has committed an entry of its own term.
+    /// This node is the leader and has committed an entry in its current term.
     is_leading: AtomicBool,
-    /// Last contact with the leader, in `elapsed` time; 0 means never.
+    /// The last contact with the leader, as a value of `elapsed()`. 0 means never.
     leader_heard_at: AtomicU64,
-    /// The highest commit index that a leader has named.
+    /// The highest commit index that a leader has reported.
     leader_commit: AtomicU64,
-    /// This node's commit index at the last contact.
+    /// This node's commit index at the last contact with the leader.
     followed: AtomicU64,
-    /// The last contact by which this node had advanced or had lacked nothing, in `elapsed` time.
+    /// The last contact at which this node's commit index had advanced or was up to date, as a
+    /// value of `elapsed()`.
     followed_at: AtomicU64,
     pub(in crate::node) replication: SharedValue<ReplicationState>,
 }
@@ -84,7 +86,7 @@ impl SharedConsensus {
         self.leader_heard_at.store(elapsed(), Ordering::Release);
     }
 
-    /// Records the leader's commit index, and this node's own.
+    /// Records the leader's commit index and this node's commit index at a contact.
     pub(in crate::node) fn note_leader_commit(&self, commit: Index, own: Index) {
         let has_advanced = self.followed.load(Ordering::Acquire) != own;
         if has_advanced || self.leader_commit.load(Ordering::Acquire) <= own {
@@ -94,12 +96,14 @@ impl SharedConsensus {
         self.leader_commit.fetch_max(commit, Ordering::AcqRel);
     }
 
-    /// The last entry known to be committed, even if this node's log lacks it.
+    /// Returns the last index known to be committed, even if this node's log does not have that
+    /// entry.
     pub(in crate::node) fn known_commit(&self) -> Index {
         self.with_raft(|view| view.commit).max(self.leader_commit.load(Ordering::Acquire))
     }
 
-    /// How many committed entries the log lacks, and for how long it has gained none of them.
+    /// Returns how many committed entries this node is missing, and how long it has made no
+    /// progress on them. `None` if it is up to date, or has advanced since the last contact.
     pub(in crate::node) fn stall(&self) -> Option<(u64, Duration)> {
         let own = self.with_raft(|view| view.commit);
         let lacking = self.leader_commit.load(Ordering::Acquire).saturating_sub(own);

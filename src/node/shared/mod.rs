@@ -1,7 +1,13 @@
-//! The state that the consensus and writer threads publish to other threads.
+//! `SharedState`, through which a node's threads publish their state to each other and to request
+//! threads.
 //!
-//! `consensus` and `writer` each hold what that one thread publishes. This file has what several
-//! threads publish, and the answers that need both parts.
+//! Reading it needs only an atomic or a briefly held lock, so a status query or a read never waits
+//! for a reply from a busy thread.
+//!
+//! The submodules `consensus` and `writer` hold what the consensus thread and the writer thread
+//! publish, and `request_gate` holds requests back during a leadership transfer. This file has the
+//! values that several threads publish, and the queries that combine both parts, such as whether
+//! the node has caught up since startup. It also issues the time that SQL sees.
 
 mod consensus;
 mod request_gate;
@@ -35,15 +41,16 @@ pub(crate) use request_gate::Admission;
 pub(super) use request_gate::RequestPermit;
 pub(super) use writer::{ChangeNotifier, DiskHang, LeaseHolder, NotApplied};
 
-/// Limit on waiting queries, far above the number of voters. One more is dropped and repeated.
+/// Limit on queued rank queries, far above the number of voters. A further query is dropped and
+/// repeated later.
 const RANK_QUERIES_MAX: usize = 64;
 
-/// A voter that the leader wants to ask for its report.
+/// The leader's request for a voter's report on its priority and fitness to lead.
 #[derive(Debug)]
 pub(super) struct RankQuery {
     pub(super) id: NodeId,
     pub(super) address: String,
-    /// The ids of the members that it must reach.
+    /// The ids of the members that the voter must be able to reach.
     pub(super) reached: Vec<String>,
 }
 
@@ -58,7 +65,7 @@ impl Default for RankQueue {
     }
 }
 
-/// The leader lacks entries that this node knows to be committed.
+/// The leader is missing entries that this node knows to be committed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "node {leader} was elected without committed entries that this node has, probably because a \
@@ -71,10 +78,11 @@ pub(super) struct Divergence {
     pub(super) leader: String,
 }
 
-/// Healed pages after which a disk counts as failing. One bad spot costs a few.
+/// The number of repaired pages at which a disk counts as failing. One bad spot damages only a few.
 const FAILING_DISK_PAGES: u64 = 100;
 
-/// How long a read waits for the replay at a start. A checkpoint is due after that much work.
+/// How long a read waits for the log replay at startup. A replay should not take longer, because a
+/// checkpoint is due after this much work.
 const REPLAY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A value that one thread publishes and others read.
@@ -102,10 +110,11 @@ pub(super) struct SharedState {
     pub(super) request_gate: RequestGate,
     pub(super) rank_queue: RankQueue,
     pub(super) running: WorkList,
-    /// The work that blocked other writes when an operator asked this leader to step down.
+    /// The work that was blocking other writes when an operator requested that this leader step
+    /// down.
     pub(super) blocker_at_stepdown: SharedValue<Option<WorkId>>,
     priority: OnceLock<u32>,
-    /// The disk has damaged so many pages that this node leads only if no other can.
+    /// The disk has damaged so many pages that this node leads only if no other node can.
     is_disk_failing: AtomicBool,
     /// The commit index when this node last became the leader.
     inherited: AtomicU64,
@@ -133,27 +142,31 @@ pub(super) struct SharedState {
     pub(super) clock: SharedValue<Option<SkewReading>>,
     sql_time: Mutex<SqlTime>,
     pub(super) read_faults: SharedValue<ReadFaults>,
-    /// The node that has taken over without this one.
+    /// The node that has performed a takeover (a manual failover) without this node.
     pub(super) successor: OnceLock<Successor>,
     pub(super) divergence: SharedValue<Option<Divergence>>,
-    /// This node has learned of its removal, which its own log may lack.
+    /// This node has learned of its removal, although its own log may not contain that entry.
     pub(super) is_removed: SharedValue<bool>,
 }
 
-/// How far the node is with lost pages that may hold no rows.
+/// The state of a rebuild, which replaces a database whose lost pages may hold no rows
+/// (`scrub::rebuild`).
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RebuildState {
+    /// The backups may still supply the lost pages.
     pub(super) awaits_backups: bool,
-    /// No other voter is sound, so a change of the leader would only delay the rebuild.
+    /// No other voter has an intact database, so a change of leader would only delay the rebuild.
     pub(super) keeps_lead: bool,
-    /// Writes are refused meanwhile.
+    /// A rebuild is running. Writes are refused in the meantime.
     pub(super) is_running: bool,
     pub(super) has_failed: bool,
 }
 
 impl SharedState {
+    /// Records and logs a takeover by another node.
     pub(super) fn supersede(&self, successor: Successor) {
-        // A macro of `log` skips its arguments if the level is off.
+        // Keep this call out of the `log` macro, which skips its arguments if the level is
+        // disabled.
         let successor = self.successor.get_or_init(|| successor);
         log::error!("{successor}");
     }
@@ -167,7 +180,8 @@ impl SharedState {
         if self.is_disk_failing.load(Ordering::Relaxed) { 0 } else { priority }
     }
 
-    /// Notes how many pages were healed since the start.
+    /// Records how many damaged pages have been repaired since startup. Too many lower this node's
+    /// priority to 0.
     pub(super) fn note_healed(&self, pages: u64) {
         if pages >= FAILING_DISK_PAGES && !self.is_disk_failing.swap(true, Ordering::Relaxed) {
             log::error!(
@@ -187,8 +201,8 @@ impl SharedState {
         self.inherited.load(Ordering::Acquire).saturating_sub(self.writer.applied())
     }
 
-    /// Waits until a new leader has applied those entries. A full disk ends the wait early, because
-    /// it usually lasts until an operator frees space.
+    /// Waits until a new leader has applied the entries that `unapplied_inherited` counts. A full
+    /// disk ends the wait early, because it usually lasts until an operator frees space.
     pub(super) fn wait_inherited(&self, wait_max: Duration) -> Result<(), NotApplied> {
         if self.unapplied_inherited() == 0 {
             return Ok(());
@@ -197,7 +211,7 @@ impl SharedState {
         self.writer.wait_applied(self.inherited.load(Ordering::Acquire), wait_max, is_in_vain)
     }
 
-    /// Whether the writer cannot apply the next entry for lack of disk space.
+    /// Whether the writer cannot apply the next entry because the disk is full.
     fn is_disk_full(&self) -> bool {
         self.writer.fault.get().is_some_and(|fault| fault.kind == FaultKind::DiskFull)
     }
@@ -245,7 +259,8 @@ impl SharedState {
 
     /// The time that SQL sees, in Unix milliseconds.
     pub(super) fn sql_time(&self) -> i64 {
-        // Two threads may read the clock in one order and lock in the other. That is a small step.
+        // Two threads may read the clock in one order and take the lock in the other. That only
+        // looks like a small step of the clock.
         let clock = self.now();
         lock(&self.sql_time).next(clock, os::now())
     }
@@ -257,7 +272,7 @@ impl SharedState {
         Stamp { unix_milliseconds: self.sql_time(), seed: *seed, database_blocks_max }
     }
 
-    /// Goes on from the time of the log's last entry.
+    /// Makes the time that SQL sees continue from `time`, the timestamp of the log's last entry.
     pub(super) fn follow_time(&self, time: i64) {
         let is_set_back = lock(&self.sql_time).follow(time, os::now());
         // The leader's clock and this one were both corrected since the last comparison.
@@ -266,8 +281,9 @@ impl SharedState {
         }
     }
 
-    /// Sets the time in SQL to the clock's, after an operator has said that the clocks are right.
-    /// A step back since the last comparison is that correction. Returns the milliseconds between.
+    /// Resets the time that SQL sees to the clock, after an operator has confirmed that the clocks
+    /// are right. A step back since the last comparison with the peers is taken to be that
+    /// correction. Returns by how many milliseconds the time was set back.
     pub(super) fn reset_time(&self) -> u64 {
         let (own, now) = (clocks::own(), self.now());
         let is_corrected = clocks::is_set_back(now, own) && !self.is_clock_wrong();
@@ -279,6 +295,7 @@ impl SharedState {
         self.clock.get().is_some_and(|reading| reading.ahead != 0)
     }
 
+    /// Replaces the last clock comparison by one that accepts the local time. Returns that time.
     fn trust_clock(&self, own: i64) -> i64 {
         self.clock.set(Some(SkewReading::of(own, &[], own)));
         own
@@ -336,7 +353,8 @@ impl SharedState {
         self.held_at_start.store(last.index, Ordering::Release);
     }
 
-    /// Waits until the database is as new as before the start, unless the writer is stuck.
+    /// Waits until the database is as up to date as it was before the restart, unless the writer
+    /// has a fault.
     pub(super) fn await_replay(&self, wait_max: Duration) {
         let end = self.writer.replay_end();
         if end > 0 {

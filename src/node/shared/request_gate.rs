@@ -1,7 +1,9 @@
-//! Holds new requests back for the moment in which the leadership moves, so that none fails.
+//! Holds new requests back while the leadership is being transferred, so that none of them fails.
 //!
-//! Each write and each open transaction has a [`RequestPermit`]. So the leader can tell when all
-//! have ended.
+//! Each write and each open transaction holds a [`RequestPermit`], so that the leader can tell when
+//! all of them have ended. Permits are counted by `Arc` reference counts, in generations. Starting
+//! a new generation lets the leader wait for the older requests while it still admits new ones.
+//! `node::consensus` closes and opens the gate.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
@@ -9,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::os::lock;
 
-/// Shows that a request is under way, until it is dropped.
+/// Marks a request as in progress until it is dropped.
 pub(in crate::node) type RequestPermit = Arc<()>;
 
 thread_local! {
@@ -18,7 +20,7 @@ thread_local! {
 }
 
 /// The permit of a request with several steps, such as an upload. While it exists, its thread
-/// passes a closed gate.
+/// passes through the gate even if the gate is closed.
 pub(crate) struct Admission {
     permit: RequestPermit,
     _counted: Arc<()>,
@@ -30,7 +32,7 @@ pub(in crate::node) struct RequestGate {
     opened: Condvar,
     /// Each admission holds a clone.
     admissions: Arc<()>,
-    /// So does each request that has passed the gate and waits for the writer.
+    /// Each request that has passed the gate and is waiting for the writer thread holds a clone.
     writes: Arc<()>,
 }
 
@@ -44,7 +46,7 @@ struct GateState {
 }
 
 impl RequestGate {
-    /// Waits while it is closed.
+    /// Returns a permit, after waiting while the gate is closed.
     pub(in crate::node) fn enter(&self) -> RequestPermit {
         match ADMISSION.with_borrow(Weak::upgrade) {
             Some(admission) => Arc::clone(&admission.permit),
@@ -52,7 +54,7 @@ impl RequestGate {
         }
     }
 
-    /// Like [`Self::enter`], for all the steps of this thread's request.
+    /// Like [`Self::enter`], but the result covers all remaining steps of this thread's request.
     pub(in crate::node) fn admit(&self) -> Arc<Admission> {
         ADMISSION.with_borrow(Weak::upgrade).unwrap_or_else(|| {
             let permit = self.enter();
@@ -66,7 +68,7 @@ impl RequestGate {
         Arc::strong_count(&self.admissions) > 1
     }
 
-    /// Counts a write until the result is dropped.
+    /// Counts a write as in progress until the returned guard is dropped.
     pub(in crate::node) fn count_write(&self) -> Arc<()> {
         Arc::clone(&self.writes)
     }
@@ -85,7 +87,7 @@ impl RequestGate {
         state
     }
 
-    /// Closes it for `time` at most.
+    /// Closes the gate. It reopens by itself after `time`.
     pub(in crate::node) fn close(&self, time: Duration) {
         lock(&self.state).closed_until = Instant::now().checked_add(time);
     }
@@ -95,8 +97,8 @@ impl RequestGate {
         self.opened.notify_all();
     }
 
-    /// Begins a new generation of permits. Returns false instead if the previous one is still in
-    /// use.
+    /// Begins a new generation of permits. Returns false and does nothing if a permit of the
+    /// previous generation is still held.
     pub(in crate::node) fn advance_generation(&self) -> bool {
         let mut state = lock(&self.state);
         let are_back = state.previous.strong_count() == 0;

@@ -1,4 +1,6 @@
-//! What the writer thread publishes: how far it has saved and applied, and the state of its disk.
+//! The state that the writer thread publishes for other threads: how much of the log it has saved
+//! and applied, and the condition of its disk. Threads can also wait here for an entry to be
+//! applied, or for the database to change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -19,10 +21,11 @@ use crate::storage::outbox::Outbox;
 /// How often a waiting thread checks whether the node is stopping.
 const STOP_CHECK_EVERY: Duration = Duration::from_millis(200);
 
-/// A sound SD card stalls for up to 3 s. After this time, another node still leads within 5 s.
+/// How long the disk may stall before it counts as hanging. A healthy SD card stalls for up to 3 s,
+/// and this value still lets another node become leader within 5 s.
 const STALL_MAX: Duration = Duration::from_millis(3500);
 
-/// A call has waited this long for a disk that makes no progress.
+/// A call has waited this long for a disk that is making no progress.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the disk has not answered for {} s", .0.as_secs())]
 pub(crate) struct DiskHang(pub(in crate::node) Duration);
@@ -36,8 +39,10 @@ pub(in crate::node) struct DiskView {
     pub(in crate::node) changed: EntryId,
     /// The random seed of the `changed` entry.
     pub(in crate::node) changed_seed: u64,
+    /// The chain checksum, which identifies the database's pages.
     pub(in crate::node) chain: Option<u64>,
-    /// The text of [`Standing::membership`], which has the lineage.
+    /// The text of [`Standing::membership`], which also contains the lineage (the terms and loads
+    /// that produced the data) and the cluster state.
     pub(in crate::node) membership: Arc<str>,
     pub(in crate::node) checkpoint: EntryId,
     pub(in crate::node) log_start: EntryId,
@@ -46,7 +51,7 @@ pub(in crate::node) struct DiskView {
 }
 
 impl DiskView {
-    /// Takes what identifies the data, and its settings.
+    /// Copies the identity of the data and its settings from the applied state (`Standing`).
     pub(in crate::node) fn follow(&mut self, standing: &Standing) {
         (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
         self.chain = standing.chain;
@@ -57,19 +62,20 @@ impl DiskView {
     }
 }
 
+/// The reason why a wait for an entry to be applied has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum NotApplied {
     TimedOut,
     Stopping,
 }
 
-/// The transaction that holds the write lease.
+/// The transaction that holds the write lease, the exclusive right to write.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseHolder {
     pub(crate) sender: SessionClient,
-    /// The time since 1970 at which it got the lease.
+    /// When the transaction got the lease, as time since the Unix epoch.
     pub(crate) since: Duration,
-    /// The number of writes that wait, and the users of the first ones.
+    /// The number of waiting writes. `waiters` has the users of the first few.
     pub(crate) waiting: usize,
     pub(crate) waiters: Vec<Option<String>>,
 }
@@ -82,27 +88,29 @@ pub(in crate::node) struct SharedWriter {
     pub(in crate::node) setting_values: SharedValue<Arc<SettingValues>>,
     pub(in crate::node) outbox: SharedValue<Option<Arc<Outbox>>>,
     pub(in crate::node) undo_log: SharedValue<Arc<UndoLog>>,
-    /// The last change that the local past could not keep.
+    /// The last change that the undo log (the record of old pages, for time travel) could not keep.
     pub(in crate::node) last_unkept: AtomicU64,
-    /// The last entry that has moved much of the database into the local past.
+    /// The last entry that shrank the database substantially, which moved the freed pages into the
+    /// undo log.
     pub(in crate::node) last_shrunk: AtomicU64,
-    /// The last entry that was applied before the start. 0 once no read has to wait for it.
+    /// The last entry that was applied before the restart. 0 once no read has to wait for it.
     replay_end: AtomicU64,
-    /// The free bytes that the present write needs.
+    /// The free disk space that the current write needs, and that temporary files must leave to it.
     pub(in crate::node) claimed_bytes: SharedValue<u64>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
-    /// Waiters on `moved`, so that the writer need not signal when there are none.
+    /// The number of threads that wait on `advanced`, so that the writer need not signal when there
+    /// are none.
     waiting: AtomicU64,
     /// The longest of the log's recent syncs.
     pub(in crate::node) longest_sync: SharedValue<Duration>,
-    /// The shorter of its last two syncs.
+    /// The shorter of the log's last two syncs.
     pub(in crate::node) usual_sync: SharedValue<Duration>,
     /// The OS id of the writer thread; 0 if unknown.
     pub(in crate::node) thread: SharedValue<u64>,
-    /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
-    /// thread, which rarely needs the number at once.
+    /// The number of the last `Ready` that the writer has synced. It is published here because a
+    /// message would wake the consensus thread, which rarely needs the number immediately.
     saved: AtomicU64,
     /// The database size limit to stamp on entries; 0 if unknown.
     database_blocks_max: AtomicU64,
@@ -112,7 +120,7 @@ pub(in crate::node) struct SharedWriter {
 }
 
 impl SharedWriter {
-    /// The state of the disk once the local past has given way.
+    /// Returns the disk status as it would be if the undo log were deleted.
     pub(in crate::node) fn disk_space_without_past(&self) -> DiskStatus {
         let space = self.disk_space();
         let free_bytes = space.free_bytes.saturating_add(self.undo_log.get().bytes());
@@ -128,7 +136,8 @@ impl SharedWriter {
             self.cluster_state.set(state_in(&disk.membership));
         }
         self.cluster_state.note_applied(disk.applied);
-        // A watched query may read the locks.
+        // A new cluster state counts as a change too, because a watched query may read the locks in
+        // it.
         let has_changed = disk.changed != before || may_have_new_state;
         drop(disk);
         if has_changed {
@@ -167,7 +176,8 @@ impl SharedWriter {
         *lock(&self.disk_space)
     }
 
-    /// Whether the disk hangs. On a disk that is always slow, a call may take twice the usual time.
+    /// Returns how long the disk has been hanging, if it is. On a disk that is always slow, a call
+    /// may take twice the usual sync time before it counts as hanging.
     pub(in crate::node) fn disk_hang(&self) -> Option<DiskHang> {
         let time = os::fs::stalled_for();
         (time > STALL_MAX && time > 2 * self.usual_sync.get()).then_some(DiskHang(time))
@@ -217,8 +227,8 @@ impl SharedWriter {
     }
 }
 
-/// Counts the changes of the database, and wakes the threads that wait for the next one. The writer
-/// wakes one thread at most, and that one wakes the others.
+/// Counts the changes of the database, and wakes the threads that wait for the next change. The
+/// writer wakes at most one thread, and that thread wakes the others.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeNotifier {
     count: AtomicU64,
@@ -244,7 +254,7 @@ impl ChangeNotifier {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Waits up to `wait_max` for another count than `seen`. It may return earlier.
+    /// Waits up to `wait_max` for the count to differ from `seen`. May return earlier.
     pub(in crate::node) fn wait(&self, seen: u64, wait_max: Duration) {
         let mut notified = lock(&self.notified);
         self.is_awaited.store(true, Ordering::SeqCst);
@@ -260,7 +270,7 @@ impl ChangeNotifier {
         }
     }
 
-    /// Ends all waits, now and later, so that they do not hold up the shutdown.
+    /// Ends all current and future waits, so that they do not delay the shutdown.
     pub(crate) fn end(&self) {
         self.is_ended.store(true, Ordering::SeqCst);
         drop(lock(&self.notified));

@@ -1,39 +1,52 @@
-//! The account of disk space. It alone decides whether the local past gives up room. It is pure.
+//! Decides whether a write fits on the disk, and how much of the undo log must be deleted to make
+//! it fit.
 //!
-//! Bytes are *lasting*, as the database is, or *scratch*, which goes away by itself. The past never
-//! pays for scratch, nor for a write that would not fit anyway.
+//! The undo log stores the previous contents of changed pages, for time travel and reverts. Its
+//! oldest records can be deleted when the disk is full, but they are then gone permanently. Other
+//! disk usage is either permanent, like the database, or temporary, like the WAL and temporary
+//! files, which go away by themselves. The undo log is never trimmed to make space for temporary
+//! data, nor for a write that would not fit anyway.
+//!
+//! This module only does the arithmetic. `free_space` measures the disk and acts on the result.
 
 use crate::db::past::DiskCost;
 
-/// Less scratch is always there, and is not worth a wait unless it is all that is lacking.
+/// Less temporary data than this is always present. It is not worth waiting for, unless it covers
+/// the whole shortfall.
 const SCRATCH_BYTES_IGNORED: u64 = 1 << 20;
 
-/// The past may always grow to this part of the room, or a crowded disk would have none.
+/// The undo log may always grow to the available space divided by this number. Otherwise a nearly
+/// full disk would have no undo log.
 const PAST_SHARE: u64 = 4;
 
+/// A measurement of disk usage, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DiskAccount {
     pub(super) free: u64,
-    /// What the next checkpoint adds to the main file.
+    /// The bytes by which the next checkpoint will grow the main database file.
     pub(super) owed: u64,
+    /// Temporary data, which will be freed by itself.
     pub(super) scratch: u64,
+    /// The size of the undo log.
     pub(super) past: u64,
 }
 
+/// Whether a write and its undo record fit on the disk, and what must be freed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RoomVerdict {
     Fits,
-    /// Scratch is in the way, and must go first.
+    /// Temporary data must be freed before anything else is deleted.
     Crowded,
-    /// It fits if the past gives up this many bytes.
+    /// The write fits if the undo log is trimmed by this many bytes.
     Shorten(u64),
-    /// It fits only without its record. The past has no gaps, so all of it ends.
+    /// The write fits only without its undo record. The undo log cannot have gaps, so all of it is
+    /// discarded.
     Unrecorded,
     TooLarge,
 }
 
 impl DiskAccount {
-    /// Judges a write at its peak.
+    /// Checks whether a write fits, given its peak disk usage.
     pub(super) fn judge(&self, cost: DiskCost) -> RoomVerdict {
         let (for_write, for_both) = (self.lacking(cost.write), self.lacking(cost.total()));
         if for_both == 0 {
@@ -51,19 +64,20 @@ impl DiskAccount {
         }
     }
 
-    /// How many of `needed` bytes are not free now.
+    /// Returns how many of the `needed` bytes are not free now.
     pub(super) fn lacking(&self, needed: u64) -> u64 {
         needed.saturating_add(self.owed).saturating_sub(self.free)
     }
 
-    /// How many of the past's `ordinary` bytes leave `headroom` free once the scratch is gone.
+    /// Returns how many of the undo log's `ordinary` bytes (its size without the newest large
+    /// changes) may be kept, so that `headroom` bytes are free once the temporary data is gone.
     pub(super) fn granted(&self, ordinary: u64, headroom: u64) -> u64 {
         let room = self.free.saturating_add(self.scratch + ordinary).saturating_sub(self.owed);
         room.saturating_sub(headroom).max(room / PAST_SHARE).min(ordinary)
     }
 
-    /// What the past gives up so that `floor` bytes are free once the scratch is gone. That is
-    /// nothing if all of it would be too little.
+    /// Returns how many bytes to trim from the undo log so that `floor` bytes are free once the
+    /// temporary data is gone. Returns 0 if deleting the whole undo log would not be enough.
     pub(super) fn due_for(&self, floor: u64) -> u64 {
         let lacking = self.lacking(floor).saturating_sub(self.scratch);
         if lacking <= self.past { lacking } else { 0 }

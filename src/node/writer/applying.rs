@@ -1,7 +1,12 @@
 //! Applies committed entries to SQLite on the writer thread, exactly once and in order.
 //!
-//! An entry that fails for a local reason, such as a full disk, is neither answered nor skipped.
-//! The writer reports the fault and retries.
+//! Most entries contain the pages that the leader changed, and consecutive ones share an SQLite
+//! transaction. Other entries, such as a load (a replacement of the database) or a membership
+//! change, are applied one at a time. The caller that waits for an entry gets its response once the
+//! entry is applied.
+//!
+//! An entry that fails for a local reason, such as a full disk, is neither answered nor skipped,
+//! because all nodes must reach the same result. The writer reports the fault and retries.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -30,8 +35,9 @@ use crate::util::injected_bug::{InjectedBug, planted};
 /// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;
 
-/// Least time between two transactions of a follower. A transaction after each append would delay
-/// the acknowledgement that the leader waits for. Reads at level `none` are up to this much older.
+/// Minimum time between two transactions on a follower. A transaction after each append would delay
+/// the acknowledgement that the leader waits for. As a result, reads at level `none` can be this
+/// much staler.
 const FOLLOWER_APPLIES_EVERY: Duration = Duration::from_millis(5);
 
 /// Consecutive I/O errors after which the process exits instead of retrying.
@@ -42,12 +48,13 @@ const PAGES_BYTES_PER_TRANSACTION: usize = 1 << 20;
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Buffer size for reading changes from a detached body.
+/// Buffer size for reading changes from a detached body (a file that holds a large entry's changes
+/// outside the log).
 const BUFFER_BYTES: usize = 256 << 10;
 
 const NOT_EMPTY: &str = "the database is not empty";
 
-/// The changes of an entry, in memory or in its detached body.
+/// Reads the changes of an entry, from memory or from its detached body.
 pub(super) trait ChangesReader: BufRead + Seek {}
 
 impl<T: BufRead + Seek> ChangesReader for T {}
@@ -68,7 +75,8 @@ impl AppliedRun {
 }
 
 impl Writer {
-    /// How much longer committed entries may wait for others to share their transaction.
+    /// Returns how much longer committed entries may wait, so that later ones can share their
+    /// transaction.
     pub(super) fn apply_delay(&self) -> Duration {
         if self.shared.consensus.is_leading() || !self.saver().database_orders.is_empty() {
             return Duration::ZERO;
@@ -76,7 +84,8 @@ impl Writer {
         FOLLOWER_APPLIES_EVERY.saturating_sub(os::since(self.applied_at))
     }
 
-    /// Whether entries are ready to apply. They can be committed while a statement runs.
+    /// Whether committed entries are ready to be applied. Entries can become committed while a
+    /// statement runs.
     pub(super) fn can_apply(&self) -> bool {
         let is_stalled = self.apply_pause.is_some() || self.retry_at.is_some();
         !is_stalled && self.saver().commit > self.machine.applied().index
@@ -95,7 +104,8 @@ impl Writer {
                 return;
             }
             if next <= self.shared.writer.replay_end() {
-                // An election must not wait for the whole replay.
+                // Save votes and appends during the startup replay, because an election must not
+                // wait for all of it.
                 self.saver().save_meanwhile();
             }
             self.pin_due();
@@ -119,9 +129,9 @@ impl Writer {
         }
     }
 
-    /// Whether only another database can get the node past this fault.
+    /// Whether the node can get past this fault only by replacing its database.
     fn is_lasting(&self, fault: &Fault) -> bool {
-        // The first failure has freed all the space that can be freed.
+        // If this is a retry, the first failure has already freed all the space that can be freed.
         let is_too_large = fault.kind == FaultKind::DiskFull && self.retry_at.is_some();
         fault.kind == FaultKind::Damaged || (is_too_large && !self.shared.consensus.is_leading())
     }
@@ -220,12 +230,14 @@ impl Writer {
         if self.outbox.is_some() && self.machine.is_resized_by(tasks[0].changes) {
             self.save_outbox()?;
         }
-        // The local past keeps the entries of one call equally long.
+        // Write together only entries with similar timestamps, because the undo log expires the
+        // entries of one call together.
         let (limits, first) = (self.machine.undo_log().limits(), tasks[0].stamp.unix_milliseconds);
         let close =
             tasks.iter().take_while(|it| limits.are_close(first, it.stamp.unix_milliseconds));
         let bodies: Vec<&[u8]> = close.zip(run).map(|(_, new)| &*new.entry.body).collect();
-        // A large entry is cheapest in the WAL, unless it must wait for a checkpoint to get there.
+        // A large entry is cheapest to write directly to the WAL, unless it would have to wait for
+        // a running checkpoint. In that case, provide a second reader of its changes.
         let pages = tasks[0].pages;
         let would_wait =
             matches!(pages.changes, Changes::InBody(_)) && self.machine.is_writing_back();
@@ -311,7 +323,8 @@ impl Writer {
             Work::Begin { changed, pages } => {
                 let begun = self.machine.begin_pages(id, stamp, (*changed, *pages))?;
                 if begun == Written::Differs {
-                    // The leader has compared its data with a majority before this entry.
+                    // The leader compared its data with a majority before this entry, so the local
+                    // data is the wrong one.
                     return Err(self.found_different(Difference::Outvoted));
                 }
                 Vec::new()
@@ -321,7 +334,8 @@ impl Writer {
         Ok(AppliedRun::one(outcomes, Some(stamp)))
     }
 
-    /// Replaces the database with a detached body. An empty result means success.
+    /// Replaces the database with the file in a detached body. Returns no outcomes on success, and
+    /// one failed outcome if the file is unusable.
     fn load(&mut self, new: &NewEntry, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
         let (id, origin) = (new.entry.id, Command::origin(&new.entry.body));
         let after = self.machine.standing().clone().after_load(id, stamp, &origin);
@@ -333,14 +347,15 @@ impl Writer {
         if let Err(unusable) = replaced? {
             return Ok(vec![failed(unusable)]);
         }
-        // Do this before responding, so that the client can load the same file again at once.
+        // Do this before responding, so that the client can immediately load the same file again.
         self.after_load(id);
         // Any known damage was in the old file.
         self.shared.set_damage(None);
         Ok(Vec::new())
     }
 
-    /// Removes the applied entries from `run` and responds to their callers.
+    /// Publishes the new applied state, removes the applied entries from `run`, and responds to
+    /// their callers. Requests that ran against an outdated database are queued again instead.
     fn finish(&mut self, done: AppliedRun, run: &mut VecDeque<NewEntry>) {
         let AppliedRun { outcomes, stamp } = done;
         let applied = self.machine.applied();
@@ -379,6 +394,7 @@ impl Writer {
         }
     }
 
+    /// Publishes a fault that prevents applying the next entry, and schedules a retry.
     fn stall(&mut self, fault: &Fault) {
         if fault.kind == FaultKind::Stopped && self.shared.is_stopping() {
             if self.retry_at.is_none() {
@@ -396,9 +412,10 @@ impl Writer {
         self.retry_at = Some(os::now() + RETRY_AFTER);
         self.shared.writer.fault.set(Some(fault.clone()));
         if fault.kind == FaultKind::DiskFull {
-            // The draft may occupy as much disk space as the entry needs.
+            // The draft (the overlay in which the leader runs SQL) may occupy as much disk space as
+            // the entry needs.
             self.machine.drop_draft();
-            // The attempt has filled the disk with WAL frames that are of no use.
+            // The failed attempt has filled the disk with useless WAL frames.
             self.machine.trim_wal().ok();
             self.met_full_disk();
             if !is_first && !self.space.has_judged {
@@ -415,6 +432,7 @@ impl Writer {
         }
     }
 
+    /// Clears the fault after an entry was applied successfully.
     fn recover(&mut self) {
         self.io_errors = 0;
         if self.retry_at.take().is_some() {

@@ -1,7 +1,8 @@
-//! Puts the change events of committed entries into the outbox, for change data capture.
+//! Copies the change events of committed entries into the outbox, for change data capture (CDC).
 //!
-//! The events go there before their entry is applied, because an applied entry cannot be retried.
-//! The outbox ignores repeats.
+//! The leader records the changed rows as events in each entry. The outbox is the durable queue in
+//! which a node keeps those events until they are delivered. Events are added before their entry is
+//! applied, because an applied entry cannot be retried. The outbox ignores duplicates.
 
 use std::io::{Seek as _, SeekFrom};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ const NOT_CAPTURED: &str = "changes from this entry on have no events, until the
 const LOADED: &str = "the database was restored from a file: read the tables again";
 
 impl Writer {
-    /// Follows a new value of `cdc-config`. Waiting events stay for the next endpoint.
+    /// Applies a new value of the `cdc-config` setting. Undelivered events are kept for the next
+    /// endpoint. `is_at_entry` means that the last applied entry changed the setting.
     pub(super) fn change_capture(&mut self, value: &Value, is_at_entry: bool) {
         let Some(capture) = self.box_settings.capture_of.and_then(|read| read(value)) else {
             return self.end_capture();
@@ -54,13 +56,14 @@ impl Writer {
         self.outbox_opener.remove();
     }
 
-    /// Publishes the events of the entries that are applied next.
+    /// Adds to the outbox the events of the entries that are about to be applied.
     pub(super) fn publish_events<'e>(
         &mut self,
         entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
     ) -> Result<(), Fault> {
         let mut entries = entries.into_iter().peekable();
-        // A full disk must not hold up the entry that ends the capture.
+        // Do not open the outbox for a read entry, because a full disk must not block the entry
+        // that turns the capture off.
         if entries.peek().is_some_and(|(_, first)| !matches!(first.work, Work::Read)) {
             self.open_outbox()?;
         }
@@ -82,7 +85,7 @@ impl Writer {
             }
             match &command.work {
                 Work::Pages(pages @ Pages { event_bytes: Some(bytes), .. }) => {
-                    // The events are the end of the changes.
+                    // The events are stored at the end of the changes.
                     let mut lines = self.changes_of(entry, pages)?;
                     let start = SeekFrom::End(bytes.cast_signed().saturating_neg());
                     lines.seek(start).map_err(|error| Fault::unreadable(&error))?;
@@ -111,8 +114,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the outbox durable. Call it before the mark advances, because a restart applies only
-    /// the entries after the mark.
+    /// Makes the outbox durable. Call this before the checkpoint record (`Mark`) advances, because
+    /// a restart applies only the entries after that record.
     pub(super) fn save_outbox(&self) -> Result<(), Fault> {
         let saved = self.outbox.as_ref().map_or(Ok(()), |outbox| outbox.save());
         saved.map_err(|error| Fault::unwritable(&error))

@@ -1,7 +1,14 @@
-//! Decides when the cache is flushed and when a checkpoint is made, and compacts the log after one.
+//! Decides when to flush the page cache and when to make a checkpoint, and compacts the Raft log
+//! after a checkpoint.
 //!
-//! Both usually run in slices between the writer's turns. On a disk with little space the cache is
-//! off, and a checkpoint runs at once to its end.
+//! Applied pages first go to a cache, because the log has already made them durable. A *flush*
+//! writes the cache to SQLite's WAL. A *checkpoint* flushes, copies the WAL into the main file, and
+//! updates the checkpoint record (`Mark`), after which a restart no longer needs the earlier
+//! entries. The thresholds here trade the length of the replay after a restart, and disk usage,
+//! against wear on flash memory.
+//!
+//! Both operations usually run in small slices between the writer thread's batches. On a disk with
+//! little free space the cache is disabled, and a checkpoint runs to completion in one call.
 
 use std::time::{Duration, Instant};
 
@@ -15,25 +22,27 @@ use crate::raft::{EntryId, Index};
 use crate::stats::{self, Stat};
 use crate::{memory, os};
 
-/// The least WAL size that triggers an immediate checkpoint. Less makes them too frequent under
-/// load.
+/// Lower bound on the WAL size that triggers an immediate checkpoint. A smaller size would make
+/// checkpoints too frequent under load.
 const WAL_BYTES_DUE_MIN: u64 = 64 << 20;
 
-/// The most. An entry that exceeds the cache waits until this much is flushed.
+/// Upper bound on that WAL size, because an entry that does not fit in the cache waits until this
+/// much is flushed.
 const WAL_BYTES_DUE_MAX: u64 = 256 << 20;
 
 /// Log growth that triggers an immediate checkpoint, to bound the replay after a restart.
 const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
 
-/// Total apply time that triggers an immediate checkpoint, because a restart spends it again.
+/// Total apply time that triggers an immediate checkpoint, because a restart would spend that time
+/// again.
 const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
 
-/// How long a change may stay outside every checkpoint. Until then, only the log is sure to have it.
-/// A checkpoint of one row writes about 300 kB, so a shorter time would wear flash memory.
+/// How long a change may go without a checkpoint. Until then, only the log is certain to contain
+/// it. A checkpoint of one row writes about 300 kB, so a shorter time would wear flash memory.
 const UNCOVERED_MAX: Duration = Duration::from_hours(1);
 
-/// A checkpoint truncates a WAL file of more times its due size. Steady writes reuse a smaller one,
-/// unless it is larger than the free space.
+/// A checkpoint truncates a WAL file that is larger than this multiple of `wal_bytes_due`. A
+/// smaller file is kept for reuse by steady writes, unless it is larger than the free space.
 const DUES_IN_WAL_FILE_MAX: u64 = 2;
 
 /// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
@@ -42,27 +51,29 @@ const WAL_BYTES_BEFORE_WAITING: u64 = 4 * WAL_BYTES_DUE_MIN;
 /// How long a checkpoint waits for readers. Writes are blocked meanwhile.
 const READERS_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The cache may hold twice its size, and a page takes space in its file, the WAL and the main
-/// file. So its size is at most this part of the free space.
+/// The cache's size is at most the free disk space divided by this number. The cache may hold twice
+/// its nominal size, and each page takes space in the cache's file, the WAL and the main file.
 const FREE_PER_CACHED: u64 = 16;
 
-/// The cache is off unless the disk has this many times `-disk-free-min` free.
+/// The cache is disabled unless the disk has this many times `-disk-free-min` free.
 const FREE_MINS_FOR_CACHE: u64 = 4;
 
-/// The cache is flushed after a pause this long, if `ration` allows it. An idle node then has its
-/// memory back, and another program finds all data in the files.
+/// The cache is flushed after a pause in writes of this length, if `wear_limits` allows it. An idle
+/// node then releases the memory, and other programs find all data in the files.
 const FLUSH_AFTER_PAUSE: Duration = Duration::from_secs(1);
 
-/// The same without a pause. It is how long Linux keeps a changed page in its own cache.
+/// The flush interval while writes continue. It matches how long Linux keeps a dirty page in its
+/// own cache.
 const FLUSH_EVERY: Duration = Duration::from_secs(30);
 
-/// A busy writer does a slice this often. One with nothing else to do goes on at once.
+/// A busy writer runs one slice at this interval. A writer with nothing else to do runs them back
+/// to back.
 const SLICE_EVERY: Duration = Duration::from_millis(2);
 
 /// Time between two attempts at a checkpoint that a reader made partial.
 const PARTIAL_RETRY: Duration = Duration::from_secs(1);
 
-/// When a checkpoint is due.
+/// The configured thresholds at which a checkpoint is due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CheckpointThresholds {
     /// Entries since the last checkpoint.
@@ -73,48 +84,51 @@ pub(super) struct CheckpointThresholds {
     pub(super) interval: Duration,
 }
 
-/// An order for a checkpoint: the entries to keep, and where to say whether one was made.
+/// A request for a checkpoint: the number of entries to keep in the log, and a channel that
+/// receives whether a checkpoint was made.
 type CheckpointRequest = (u64, oneshot::Sender<Result<bool, Fault>>);
 
-/// Why a checkpoint has begun, and when.
+/// When and why the running checkpoint was started.
 struct RunningCheckpoint {
     at: Instant,
     is_for_wal: bool,
-    /// The entries to keep, if not as many as usual.
+    /// The number of entries to keep in the log. `None` means the usual number.
     trailing: Option<u64>,
     requests: Vec<CheckpointRequest>,
 }
 
+/// The scheduling state of flushes and checkpoints.
 pub(super) struct Checkpoints {
     policy: CheckpointThresholds,
     /// The last entry that a checkpoint covers.
     pub(super) last: EntryId,
-    /// A checkpoint is due until one covers this entry.
+    /// The last entry that changed a setting. A checkpoint is due until one covers this entry.
     pub(super) settings_changed_at: Index,
-    /// The same. A node that loses its log knows only the voters of its mark.
+    /// The last entry that changed the voters. A checkpoint is due until one covers this entry,
+    /// because a node that loses its log knows only the voters in its checkpoint record.
     pub(super) voters_changed_at: Index,
     /// Log bytes when the last checkpoint was made.
     log_bytes: u64,
     /// Time spent applying entries since the last checkpoint.
     applying: Duration,
     policy_checked_at: Instant,
-    /// When a change was first seen that no checkpoint covers.
+    /// When the oldest change that no checkpoint covers was first seen.
     uncovered_at: Option<Instant>,
-    /// When the last checkpoint ended, if it was partial, has failed or has held up writes.
+    /// When the last checkpoint ended, if it was partial, failed or blocked writes.
     tried_at: Option<Instant>,
-    /// The checkpoint that runs in slices.
+    /// The checkpoint that is running in slices.
     begun: Option<RunningCheckpoint>,
-    /// The orders that wait for the next checkpoint.
+    /// The requests that are waiting for the next checkpoint.
     pub(super) requests: Vec<CheckpointRequest>,
     /// When the cache was last seen empty, or a flush began.
     flushed_at: Instant,
     flushes: FlushRation,
-    /// When the last flush has failed.
+    /// When a flush last failed.
     unflushed_at: Option<Instant>,
     sliced_at: Instant,
-    /// Whether this turn has held requests back.
+    /// Whether requests were held back since the last `write_back`.
     has_delayed: bool,
-    /// The time from one slice to the next, while there are any.
+    /// The time until the next slice. `None` if no slices remain.
     pub(super) pause: Option<Duration>,
 }
 
@@ -147,20 +161,21 @@ impl Checkpoints {
     }
 }
 
-/// Whether an attempt at this time rules out another one for now.
+/// Whether an attempt at `tried_at` is too recent to try again.
 fn is_recent(tried_at: Option<Instant>) -> bool {
     tried_at.is_some_and(|at| os::since(at) < PARTIAL_RETRY)
 }
 
 impl Writer {
-    /// The WAL size that triggers a checkpoint. Random writes to a large database meet the same
-    /// page again only in a large cache, so it grows with the database as far as memory allows.
+    /// Returns the WAL size that triggers a checkpoint. It grows with the database as far as memory
+    /// allows, because random writes to a large database hit the same page again only in a large
+    /// cache.
     pub(super) fn wal_bytes_due(&self) -> u64 {
         let in_memory = memory::shares().cache_bytes() as u64 / 2;
         self.machine.database_bytes().min(in_memory).clamp(WAL_BYTES_DUE_MIN, WAL_BYTES_DUE_MAX)
     }
 
-    /// The size that the disk allows the cache. 0 turns it off.
+    /// Returns the cache size that the free disk space allows. 0 disables the cache.
     pub(super) fn cache_bytes_max(&self) -> u64 {
         let space = self.shared.writer.disk_space();
         let has_space =
@@ -168,7 +183,7 @@ impl Writer {
         if has_space { self.wal_bytes_due().min(space.free_bytes / FREE_PER_CACHED) } else { 0 }
     }
 
-    /// Does the next slice of a flush or a checkpoint, and records its end.
+    /// Runs the next slice of a flush or a checkpoint, and handles its completion.
     pub(super) fn write_back(&mut self) {
         let is_wanted = !self.checkpoints.requests.is_empty() || self.machine.is_cache_full();
         if is_wanted && !self.machine.is_writing_back() {
@@ -185,20 +200,22 @@ impl Writer {
         }
         let delay = self.machine.write_delay();
         if std::mem::take(&mut self.checkpoints.has_delayed) {
-            // No order wakes the writer for the requests that wait.
+            // Shorten the sleep, because no message will wake the writer for the requests that were
+            // held back.
             self.checkpoints.pause = Some(self.checkpoints.pause.unwrap_or(delay).min(delay));
         } else if !delay.is_zero() && !self.shared.consensus.is_leading() {
-            // A follower can slow its leader down only by answering later.
+            // A follower can slow its leader down only by responding later.
             std::thread::sleep(os::patience(delay));
         }
     }
 
-    /// Whether new requests must wait, so that a slow device keeps up.
+    /// Whether new requests must wait so that a slow device can keep up.
     pub(super) fn delays_writes(&mut self) -> bool {
         self.checkpoints.has_delayed = !self.machine.write_delay().is_zero();
         self.checkpoints.has_delayed
     }
 
+    /// Handles the result of a flush or a checkpoint that ran in slices, if it has ended.
     pub(super) fn collect_written_back(&mut self) {
         let Some(ended) = self.machine.take_written_back() else { return };
         match self.checkpoints.begun.take() {
@@ -237,7 +254,8 @@ impl Writer {
         self.start_checkpoint(RunningCheckpoint { at: os::now(), is_for_wal, trailing, requests });
     }
 
-    /// Begins a checkpoint that keeps `trailing` entries. Nothing may be under way.
+    /// Begins a checkpoint that keeps `trailing` entries in the log. No flush or checkpoint may be
+    /// running.
     pub(super) fn begin_checkpoint(&mut self, trailing: u64) {
         self.collect_written_back();
         let (at, trailing, requests) = (os::now(), Some(trailing), Vec::new());
@@ -265,8 +283,9 @@ impl Writer {
         }
     }
 
-    /// Compacts the log past entries that cannot be read. A member that needs them then gets the
-    /// database, and the archive begins with a new backup.
+    /// Compacts the log past entries that cannot be read. A member that needs them then receives a
+    /// snapshot, and the archive (the log copy for point-in-time recovery) starts again with a new
+    /// backup.
     fn drop_unreadable(&mut self) {
         let Some(entries) = self.saver().log.reader().unreadable() else { return };
         let (first, covered) = (*entries.start(), self.checkpoints.last.index);
@@ -280,7 +299,7 @@ impl Writer {
         }
     }
 
-    /// How many applied entries stay in the log after this checkpoint.
+    /// Returns how many applied entries stay in the log after this checkpoint.
     fn tail_for(&mut self, begun: &RunningCheckpoint) -> u64 {
         match begun.trailing {
             Some(trailing) => trailing.max(self.tail_for_snapshots()).max(self.tail_for_archive()),
@@ -288,7 +307,8 @@ impl Writer {
         }
     }
 
-    /// Tells those who have asked. `ended` says whether the checkpoint is complete.
+    /// Replies to the requests for a checkpoint, and logs any failure. `ended` is `Ok(true)` if the
+    /// whole WAL was copied.
     fn end_checkpoint(&mut self, begun: RunningCheckpoint, ended: Result<bool, Fault>) {
         self.checkpoints.tried_at = (ended != Ok(true)).then(os::now);
         for (_, reply) in begun.requests {
@@ -323,7 +343,7 @@ impl Writer {
         }
     }
 
-    /// Begins to flush the cache, unless that has just failed.
+    /// Begins to flush the cache, unless a flush has just failed.
     fn begin_flush(&mut self) {
         if !is_recent(self.checkpoints.unflushed_at)
             && let Err(fault) = self.begin_slices(WriteBackGoal::Flush)
@@ -356,7 +376,8 @@ impl Writer {
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
         let is_unreadable = self.saver().log.reader().unreadable().is_some();
         let is_overdue = self.has_old_uncovered_change() || is_unreadable;
-        // A pause flushes the cache, and pages in the WAL are slow to read.
+        // Use the lower threshold when idle, because a pause flushes the cache, and pages in the
+        // WAL are slow to read.
         let due = if self.has_paused() { WAL_BYTES_DUE_MIN } else { self.wal_bytes_due() };
         let log_bytes = self.saver().bytes();
         let state = &mut self.checkpoints;
@@ -364,10 +385,10 @@ impl Writer {
         if is_recent(state.tried_at) {
             return false;
         }
-        // Another attempt would read the whole WAL, and copy none of it.
+        // While old readers remain, another attempt would read the whole WAL and copy none of it.
         let is_blocked = !self.machine.is_whole() && self.machine.has_old_readers();
         if entries == 0 {
-            // A reader has made the last checkpoint partial.
+            // Nothing new was applied, but a reader may have made the last checkpoint partial.
             return to_copy > due && !is_blocked;
         }
         let log_bytes = log_bytes.saturating_sub(state.log_bytes);
@@ -400,13 +421,14 @@ impl Writer {
         os::since(*state.uncovered_at.get_or_insert_with(os::now)) >= UNCOVERED_MAX
     }
 
-    /// Makes a whole checkpoint now and compacts the log. Returns false if a reader still needs the
-    /// WAL.
+    /// Makes a whole checkpoint now and compacts the log, keeping `trailing` entries. Waits up to
+    /// `timeout` for readers, and returns false if one still needs the WAL.
     pub(super) fn checkpoint(&mut self, trailing: u64, timeout: Duration) -> Result<bool, Fault> {
         let began = os::now();
         stats::add(Stat::DbCheckpointAttempts, 1);
         let last = self.machine.applied().index.saturating_sub(trailing);
-        // Large bodies go first, so that the main file can grow into their space.
+        // Delete the entries' detached bodies (large payloads outside the log) first, so that the
+        // main file can grow into their space.
         let mut on_marked = || {
             let mut saver = os::lock(&self.saver);
             if saver.bodies.bytes_in(..=last) > 0 {
@@ -420,6 +442,8 @@ impl Writer {
         ended
     }
 
+    /// Updates the statistics after a checkpoint, compacts the log, and truncates an oversized WAL.
+    /// Returns whether the whole WAL was copied.
     fn note_checkpoint(
         &mut self,
         done: Result<Checkpoint, Fault>,
@@ -436,7 +460,7 @@ impl Writer {
         stats::add(Stat::DbCheckpointPartial, u64::from(!checkpoint.complete));
         stats::add(Stat::DbCheckpointMoves, checkpoint.copied.into());
         stats::set_duration(Stat::DbCheckpointDuration, os::since(began));
-        // A load or another checkpoint may have passed one that ran in slices.
+        // A load or another checkpoint may have overtaken a checkpoint that ran in slices.
         if checkpoint.compacted_to.index >= self.checkpoints.last.index {
             self.compact(checkpoint.compacted_to, trailing);
         }
@@ -451,7 +475,7 @@ impl Writer {
         Ok(checkpoint.complete)
     }
 
-    /// Whether a checkpoint covers all that is applied, and the WAL is fully copied.
+    /// Whether a checkpoint covers every applied entry, and the WAL is fully copied.
     pub(super) fn is_checkpointed(&self) -> bool {
         self.machine.applied() == self.checkpoints.last && self.machine.is_whole()
     }
@@ -459,7 +483,7 @@ impl Writer {
     /// Records a checkpoint and compacts the log, keeping the last `trailing` applied entries.
     pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
         self.checkpoints.last = checkpoint;
-        // The interval begins now, or long checkpoints would follow each other without a break.
+        // Restart the interval now, or long checkpoints would follow each other without a break.
         self.checkpoints.policy_checked_at = os::now();
         self.checkpoints.applying = Duration::ZERO;
         self.checkpoints.uncovered_at = None;
@@ -468,7 +492,7 @@ impl Writer {
         self.note_log_size();
     }
 
-    /// Makes the log's present size the one that its growth is measured from.
+    /// Records the log's current size as the baseline for measuring its growth.
     pub(super) fn note_log_size(&mut self) {
         let log_bytes = self.saver().bytes();
         self.checkpoints.log_bytes = log_bytes;
@@ -478,7 +502,7 @@ impl Writer {
     /// Makes a checkpoint at shutdown to speed up the next start. Keeps the entries that peers
     /// need, or every restart would force a database transfer.
     pub(super) fn last_checkpoint(&mut self) {
-        // The result of this is collected next.
+        // `collect_written_back` handles the result.
         self.machine.finish_write_back().ok();
         self.collect_written_back();
         let trailing = self.tail();

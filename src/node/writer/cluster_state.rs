@@ -1,7 +1,9 @@
-//! Proposes changes of the cluster state, in one order with the writes.
+//! Proposes and applies changes of the cluster state, which is the replicated map of users,
+//! settings and locks.
 //!
-//! SQL can read the locks. So a request runs only when all earlier changes of the state are
-//! applied, and its entry is refused if another leader can have changed the state since.
+//! These changes must be ordered with the writes, because SQL can read the locks. A request
+//! therefore runs only after all earlier changes of the state are applied, and its entry is refused
+//! if another leader may have changed the state since.
 
 use super::Writer;
 use crate::command::Command;
@@ -10,14 +12,17 @@ use crate::settings::StateChange;
 use crate::util::injected_bug::{InjectedBug, planted};
 
 impl Writer {
-    /// Whether no change of the state is in the log behind the last applied entry.
+    /// Whether the log is certain to contain no unapplied change of the cluster state.
     pub(super) fn has_applied_cluster_state(&self) -> bool {
         let term = self.shared.consensus.with_raft(|view| view.term);
         self.machine.applied().term == term && (!self.has_proposed_state || self.is_idle())
     }
 
-    /// Takes the change in the last applied entry. A setting is in the mark before anyone sees it:
-    /// a power cut may lose the record of its commit, and an archive cannot replace it.
+    /// Applies the change in the last applied entry.
+    ///
+    /// A changed setting is written to the checkpoint record (`Mark`) before any client sees it.
+    /// Otherwise a power cut could lose the record of its commit, and the archived log, which omits
+    /// settings, cannot restore it.
     pub(super) fn apply_state_change(&mut self, change: StateChange) {
         let changes_settings = change.changes_settings();
         self.machine.change_cluster_state(change);
@@ -26,7 +31,7 @@ impl Writer {
         }
         if changes_settings && !planted(InjectedBug::SettingsOnlyInLog) {
             self.checkpoints.settings_changed_at = self.machine.applied().index;
-            // The next call collects the result of this.
+            // `begin_checkpoint` collects the result of the interrupted flush or checkpoint.
             self.machine.cut_write_back().ok();
             self.begin_checkpoint(u64::MAX);
             self.machine.await_mark();
@@ -34,7 +39,8 @@ impl Writer {
         }
     }
 
-    /// Proposes a change of the state. Returns any other request.
+    /// Handles `request` if it changes the cluster state, and returns `None`. Returns any other
+    /// request unchanged.
     pub(super) fn propose_if_state(&mut self, request: WriterRequest) -> Option<WriterRequest> {
         let state = self.shared.writer.cluster_state.get();
         self.has_proposed_state = matches!(request.job, WriteJob::State(_));

@@ -1,11 +1,12 @@
-//! Drops old entries from the log, together with their detached bodies.
+//! Removes old entries from the Raft log, together with their detached bodies (large payloads that
+//! are stored as separate files). `retention` decides how many entries to keep.
 
 use super::saving::{LogSaver, or_die};
 use crate::node::messages::ConsensusEvent;
 use crate::raft::{EntryId, Index};
 
 impl LogSaver {
-    /// Restarts the log after `last`, once the leader's database is installed.
+    /// Restarts the log after `last`, once the leader's snapshot has been installed.
     pub(super) fn restart_after(&mut self, last: EntryId) {
         or_die(self.log.reset(last));
         while let Some(new) = self.pending.pop_up_to(Index::MAX) {
@@ -16,7 +17,7 @@ impl LogSaver {
         self.bodies.forget_from(0);
     }
 
-    /// Drops the entries up to `last` and their bodies. The database files must hold them.
+    /// Drops the entries up to `last` and their bodies. A checkpoint must already cover them.
     pub(super) fn compact(&mut self, last: Index) {
         self.compact_aside(last);
         self.finish_removing();
@@ -26,7 +27,7 @@ impl LogSaver {
         or_die(self.log.finish_removing());
     }
 
-    /// Like `compact`, but does not wait until the segments are removed.
+    /// Like `compact`, but does not wait until the segment files are removed.
     pub(super) fn compact_aside(&mut self, last: Index) {
         let start = self.log.start();
         let index = last.max(start.index);
@@ -37,7 +38,7 @@ impl LogSaver {
         self.bodies.forget_up_to(start.index);
     }
 
-    /// Bytes that the log takes on the disk, with its bodies.
+    /// Returns the bytes that the log occupies on disk, including its bodies.
     pub(super) fn bytes(&self) -> u64 {
         self.log.bytes_on_disk() + self.bodies.bytes_in(..)
     }

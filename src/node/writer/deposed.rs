@@ -1,11 +1,11 @@
-//! Cancels the writer's requests when this node loses its leadership.
+//! Cancels the writer thread's requests when this node loses the leadership.
 //!
-//! The writer applies no entries while it runs a statement. A former leader that went on with a
-//! long one would fall behind while it still looks healthy, and could even be elected again.
+//! The writer applies no entries while it runs a statement. A former leader that continued a long
+//! statement would fall behind while it still looked healthy, and could even be elected again.
 //!
-//! A cancelled request has written nothing, so it gets `NotLeader` and is sent on to the next
-//! leader. The exception is a statement that has blocked the writer throughout an operator's
-//! `stepdown`. That one is killed, because it would block the next leader too.
+//! A cancelled request has written nothing, so it fails with `NotLeader` and is forwarded to the
+//! next leader. The exception is a statement that has blocked the writer throughout an operator's
+//! `stepdown`. Such a statement is killed, because it would block the next leader too.
 
 use std::time::Duration;
 
@@ -18,19 +18,21 @@ use crate::node::requests::ProposeError;
 use crate::node::shared::SharedState;
 use crate::os;
 
-/// A cancelled request can only be sent on if the next leader is known, and there is nothing to
-/// apply before then. This is enough for an election with the default timeout.
+/// How long a statement keeps running while no new leader is known. A cancelled request cannot be
+/// forwarded before then, and there is nothing to apply. This is enough for an election with the
+/// default timeout.
 const SUCCESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Why requests have produced no entries.
+/// The reason why running requests produced no entries.
 pub(super) enum DraftError {
-    /// The leadership ended while they ran.
+    /// The leadership ended while the requests ran.
     Deposed,
     Fault(Fault),
 }
 
 impl Writer {
-    /// Runs the first requests in the draft. Returns their entries, and how many have run.
+    /// Runs a prefix of `requests` in the draft (the leader's copy-on-write overlay of the
+    /// database). Returns the changes for each resulting entry, and how many requests have run.
     pub(super) fn draft(
         &mut self,
         requests: &[WriterRequest],
@@ -40,7 +42,8 @@ impl Writer {
         for work in requests.iter().filter_map(|request| request.work.as_ref()) {
             was_interrupted |= work.take_interruption();
         }
-        // Even a success cannot be used, because a virtual table may have ignored the interruption.
+        // Even a successful result cannot be used, because a virtual table may have ignored the
+        // interruption.
         if was_interrupted {
             self.machine.drop_draft();
             return Err(DraftError::Deposed);
@@ -61,8 +64,8 @@ impl Writer {
         self.refuse_as_deposed(requests);
     }
 
-    /// Refuses the requests whose tickets are of an earlier term, because another leader may have
-    /// told their clients that they have not committed.
+    /// Refuses the requests whose tickets (ids with which clients can query an outcome) are from an
+    /// earlier term, because another leader may already have reported them as not committed.
     pub(super) fn refuse_expired_tickets(&self, requests: &mut Vec<WriterRequest>) {
         let current_term = || self.shared.consensus.with_raft(|view| view.term);
         self.refuse_as_deposed(requests.extract_if(.., |request| {
@@ -77,7 +80,8 @@ impl Writer {
     }
 }
 
-/// Returns a check for a running statement, which cancels it once the current leadership has ended.
+/// Returns a closure to call periodically during a statement. It cancels the statement once the
+/// current leadership has ended.
 pub(super) fn watch_leadership(shared: &SharedState) -> impl FnMut() {
     let current_term = || shared.consensus.with_raft(|view| view.term);
     let (term, mut deposed_at) = (current_term(), None);

@@ -1,6 +1,9 @@
-//! Sends changes that are too large for a log entry as a detached body, ahead of their entry.
+//! Tracks the replication of changes that are too large for a log entry.
 //!
-//! No other request runs meanwhile, because its entry would have to wait for this one.
+//! The writer thread stores such changes as a detached body, a separate file that the entry refers
+//! to by SHA-256. The consensus thread sends the file to the peers, and the writer polls here until
+//! a majority has stored it. Only then is the entry proposed. No other request runs in the
+//! meantime, because its entry would have to wait for this one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,11 +28,13 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct DetachedUpload {
     pub(super) made: PreparedEntry,
     pub(super) staged: Arc<StagedBody>,
+    /// Receives the result of the transfer from the consensus thread.
     held: Receiver<Result<(), ProposeError>>,
-    /// Body bytes sent to the peers, as of `moved_at`.
+    /// Body bytes sent to the peers, as of `progressed_at`.
     taken: u64,
     moved_at: Instant,
     asked_at: Instant,
+    /// The pending query for the peers' progress.
     peers: Option<oneshot::Receiver<Vec<PeerStatus>>>,
 }
 

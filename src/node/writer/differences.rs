@@ -1,4 +1,9 @@
-//! Notices entries that were made from other data than this node has, and asks for a repair.
+//! Detects that this node's database has diverged from the leader's, and requests a repair.
+//!
+//! Each page entry records the chain checksum (an identifier of the database state) that it starts
+//! from, and a checksum of the pages that it overwrites. If either differs from the local data, the
+//! entry was computed from another database and must not be applied. The node then stops serving
+//! reads, and the scrub thread decides whether to replace the database.
 
 use super::Writer;
 use crate::command::Pages;
@@ -7,19 +12,25 @@ use crate::node::cluster::membership::Membership;
 use crate::node::messages::ScrubTask::{Differs, Repair};
 use crate::raft::{Index, NO_ID};
 
-/// How a node has found that an entry was made from other data.
+/// The way in which an entry was found not to match the local data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Difference {
-    /// The entry continues another series of writes, so this node may have writes of its own.
+    /// The chain checksum differs: the entry continues another series of writes, so this node may
+    /// have writes that the leader does not have.
     Chain,
+    /// The pages that the entry overwrites differ.
     Pages,
     /// A majority is already known to hold the other data.
     Outvoted,
 }
 
 impl Writer {
-    /// How many of these entries continue the page chain. An entry that does not is damage, unless
-    /// its leader had no id: older releases log outdated drafts, which every node then skips.
+    /// Returns how many of these entries to apply, which is normally those that continue the chain
+    /// of checksums.
+    ///
+    /// An entry that does not continue it means damage, unless its leader had no leadership id.
+    /// Such a leader runs an older release, which logs entries that were computed from an outdated
+    /// database, and every node skips them.
     pub(super) fn count_fitting<'a>(
         &self,
         entries: impl ExactSizeIterator<Item = &'a Pages>,
@@ -32,7 +43,8 @@ impl Writer {
             let point = standing.history().point_at(standing.applied.index);
             match point.and_then(|point| point.leadership) {
                 Some(id) => id == NO_ID,
-                // An older release has applied the no-op, as on the last node of an upgrade.
+                // The id is unknown if an older release applied the leader's no-op, as on the last
+                // node to be upgraded.
                 None => !Membership::decode(standing.membership.as_bytes())
                     .is_some_and(|members| members.are_all_voters_tagging()),
             }
@@ -40,8 +52,9 @@ impl Writer {
         if fitting < all && may_skip() { all } else { fitting }
     }
 
-    /// Marks a diverged database as damaged, which stops reads. A difference does not say who is
-    /// wrong, so the database stays until a majority is known to hold the other pages.
+    /// Marks a diverged database as damaged, which stops reads, and returns the fault. A difference
+    /// does not show which node is wrong, so the database is kept until a majority is known to have
+    /// the other pages.
     pub(super) fn found_different(&mut self, difference: Difference) -> Fault {
         let next: Index = self.machine.applied().index + 1;
         let mut what = format!("its pages are not those that entry {next} was made from");

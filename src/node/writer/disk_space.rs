@@ -1,21 +1,23 @@
-//! Monitors disk space, refuses writes when it is low, and frees space.
+//! Monitors free disk space, refuses writes when it is low, and reclaims space from the WAL and the
+//! Raft log.
 //!
 //! A change takes space three times: in the log, in the WAL, and in the main file at the next
-//! checkpoint. Only that checkpoint frees the first two, so a leader admits a change only if all of
-//! it fits, and no node commits a transaction that leaves no space for the checkpoint.
-//!
-//! The local past counts as free space, because it gives way to a write (`room`).
+//! checkpoint. Only that checkpoint frees the first two. A leader therefore admits a change only if
+//! all three fit, and no node commits a transaction that leaves no space for the checkpoint.
 //!
 //! Beyond that, there are three lines of defence:
 //!
 //! 1. Below `-disk-free-min`, a leader refuses new writes so that it can still apply and checkpoint
-//!    its log, and offers leadership to others (`peers`). A follower refuses entries below half of
+//!    its log, and offers the leadership to other nodes. A follower refuses entries below half of
 //!    that limit.
-//! 2. A node that is low on space makes a checkpoint at once, and shrinks the WAL and the log.
-//! 3. If the disk fills up anyway, the node releases its reserve so that step 2 can run.
+//! 2. A node that is low on space makes a checkpoint immediately, and shrinks the WAL and the log.
+//! 3. If the disk fills up anyway, the node releases its *reserve*, a preallocated file, so that
+//!    step 2 can run.
 //!
-//! Writes resume automatically when there is space. Free pages in the database count as space, up
-//! to half of the limit, because new data reuses them and only the log and the WAL grow.
+//! The undo log (the old pages kept for time travel) counts as free space, because it is trimmed
+//! when a write needs the space (see `free_space`). Free pages in the database also count, up to
+//! half of the limit, because new data reuses them and only the log and the WAL grow. Writes resume
+//! automatically when there is enough space.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -30,7 +32,8 @@ use crate::raft::Index;
 use crate::storage::LogError;
 use crate::storage::reserve::Reserve;
 
-/// Space that an admitted change leaves for marks, votes and the zeros ahead of the log.
+/// Space that an admitted change must leave free for checkpoint records, votes and the zero-filled
+/// region at the end of the log.
 pub(super) const MARGIN_BYTES: u64 = 512 << 10;
 
 /// Interval between attempts to free space or to recreate the reserve.
@@ -39,11 +42,12 @@ const AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// How long freeing space waits for readers. Writes are being refused anyway.
 const READERS_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The least time without entries after which files shrink. A shorter pause is part of a burst.
+/// Minimum time without entries after which the files are shrunk. A shorter pause is considered
+/// part of a burst.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// The size that the WAL and the log may each keep, to spare flash memory. It is the default of
-/// `-raft-snap-wal-size`.
+/// The size up to which the WAL and the log are each left unshrunk, to reduce wear on flash memory.
+/// It is the default of `-raft-snap-wal-size`.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
 
 /// The writer's view of the disk.
@@ -55,16 +59,19 @@ pub(super) struct DiskSpace {
     admitted_bytes: u64,
     /// When the reserve was last released or could not be created.
     given_up_at: Option<Instant>,
+    /// When freeing space was last attempted.
     tried_at: Option<Instant>,
     /// The applied index when freeing space last completed.
     reclaimed_at: Option<Index>,
     /// Whether the full disk has been logged.
     has_logged: bool,
-    /// Whether the last fault is a verdict of the account, and not an error of the disk.
+    /// Whether the last disk-full fault came from the writer's own space check rather than from the
+    /// disk.
     pub(super) has_judged: bool,
-    /// When a write last waited in vain for scratch to go.
+    /// When a write last timed out while waiting for temporary data to be freed.
     pub(super) waited_at: Option<Instant>,
-    /// The size that the ordinary entries of the past have reached while the disk had room.
+    /// The size that the undo log's ordinary records (all but the newest large changes) reached
+    /// while the disk had enough space. They may keep this size.
     pub(super) past_granted: Option<u64>,
 }
 
@@ -94,28 +101,31 @@ impl DiskSpace {
         self.status.free_bytes_min
     }
 
-    /// The part of the limit that the log and the WAL need. The past may take the other half.
+    /// Returns the half of `-disk-free-min` that the log and the WAL need. The undo log may use the
+    /// other half.
     pub(super) fn floor(&self) -> u64 {
         self.status.free_bytes_min / 2
     }
 
-    /// Whether writes are refused, or scratch has taken much of the space that they need.
+    /// Whether writes are being refused, or temporary data has taken much of the space that they
+    /// need.
     pub(super) fn is_tight(&self) -> bool {
         self.status.is_short || self.status.free_bytes < self.floor() / 2
     }
 
-    /// Whether the changes since the last measurement are far from the limit.
+    /// Whether the changes since the last measurement leave the disk far from the limit.
     pub(super) fn is_roomy(&self) -> bool {
         self.admitted_bytes + MARGIN_BYTES < self.status.free_bytes.saturating_sub(self.floor()) / 4
     }
 
-    /// Counts a change. Returns whether the last measurement is good enough for it.
+    /// Counts a change of `bytes`. Returns whether it can be admitted without measuring the disk
+    /// again.
     pub(super) fn admits_unmeasured(&mut self, bytes: u64) -> bool {
         self.admitted_bytes += bytes;
         bytes < MARGIN_BYTES && self.is_roomy()
     }
 
-    /// Bytes that giving up the reserve would free.
+    /// Returns the bytes that releasing the reserve would free.
     pub(super) fn held_bytes(&self) -> u64 {
         if self.reserve.is_held() { self.reserve.bytes() } else { 0 }
     }
@@ -146,11 +156,12 @@ impl DiskSpace {
         self.status.is_reserve_held = self.reserve.is_held();
     }
 
+    /// Whether enough time has passed since the attempt at `at` to try again.
     pub(super) fn is_time(at: Option<Instant>) -> bool {
         at.is_none_or(|at| os::since(at) >= AGAIN_AFTER)
     }
 
-    /// Creates the reserve if that leaves enough space to avoid releasing it again at once.
+    /// Creates the reserve, if that leaves enough space to avoid releasing it again immediately.
     fn keep_reserve(&mut self) {
         let DiskStatus { free_bytes, free_bytes_min, reserve_bytes, .. } = self.status;
         let enough = reserve_bytes.saturating_mul(2).saturating_add(free_bytes_min / 2 * 3);
@@ -164,6 +175,7 @@ impl DiskSpace {
         self.status.is_reserve_held = self.reserve.is_held();
     }
 
+    /// Releases the reserve. Returns whether this freed it.
     pub(super) fn give_up_reserve(&mut self) -> bool {
         if !self.reserve.is_held() {
             return false;
@@ -207,7 +219,8 @@ impl Writer {
         self.saver().ask_again_if_room();
     }
 
-    /// Releases the reserve and frees space after a full-disk error. Returns whether to log it.
+    /// Releases the reserve and frees space after a disk-full error. Returns whether the error is
+    /// new and should be logged.
     pub(super) fn met_full_disk(&mut self) -> bool {
         let is_news = !std::mem::replace(&mut self.space.has_logged, true);
         if self.space.give_up_reserve() {
@@ -219,7 +232,7 @@ impl Writer {
         is_news
     }
 
-    /// Handles any lack of space that the last save ran into.
+    /// Handles any shortage of disk space that the last write to the log encountered.
     pub(super) fn note_shortage(&mut self, shortage: DiskShortage) {
         if shortage.has_refused {
             self.find_room_to_follow();
@@ -243,7 +256,8 @@ impl Writer {
         }
     }
 
-    /// Follows a refusal of the leader's entries, which has rested on an estimate.
+    /// Measures and frees space after this follower has refused the leader's entries, because that
+    /// refusal was based on an estimate.
     fn find_room_to_follow(&mut self) {
         self.check_space();
         if self.saver().refused_bytes.is_some() && !self.is_checkpointed() {
@@ -265,12 +279,13 @@ impl Writer {
         }
     }
 
-    /// The bytes of the WAL and the log, with its bodies.
+    /// Returns the size of the WAL plus the log, including the log's detached bodies.
     pub(super) fn reclaimable_bytes(&self) -> u64 {
         self.saver().bytes() + self.machine.wal_file_bytes()
     }
 
-    /// Frees space while no write lacks it. That costs neither the reserve nor the archive's log.
+    /// Frees space as a precaution, before any write has failed. This keeps the reserve, and the
+    /// entries that the archive (the log copy for point-in-time recovery) still needs.
     pub(super) fn reclaim_beside_archive(&mut self) {
         self.space.tried_at = Some(os::now());
         if let Err(fault) = self.try_reclaim(self.tail_beside_archive(), Duration::ZERO) {
@@ -279,6 +294,7 @@ impl Writer {
         self.measure_space();
     }
 
+    /// Like `reclaim`, but runs even if it was tried recently.
     pub(super) fn reclaim_now(&mut self) {
         (self.space.reclaimed_at, self.space.tried_at) = (None, None);
         self.reclaim();
@@ -302,15 +318,15 @@ impl Writer {
         };
         match made {
             Ok(true) => self.space.reclaimed_at = Some(applied),
-            // A reader is in the way.
+            // A reader still needs the WAL.
             Ok(false) => {}
             Err(fault) => log::warn!("no room could be made: {fault}; trying again"),
         }
         self.measure_space();
     }
 
-    /// Gives back disk space after each pause, because readers and members release it over time. A
-    /// busy node reuses its WAL and its log.
+    /// Shrinks the WAL and the log after each pause in writes. This is repeated because readers and
+    /// lagging members release their space only over time. A busy node reuses both files instead.
     pub(super) fn shrink_if_idle(&mut self) {
         if self.machine.is_writing_back() {
             return;
@@ -333,7 +349,7 @@ impl Writer {
                 log::warn!("cannot shrink the WAL and the log: {fault}; trying again");
             }
         } else if !has_tried {
-            // A write may come at any moment, so this checkpoint runs in slices too.
+            // A write may arrive at any time, so this checkpoint also runs in slices.
             self.idle.checkpoint_at = Some(applied);
             self.begin_checkpoint(trailing);
         }
@@ -349,7 +365,7 @@ impl Writer {
 
     /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
     pub(super) fn try_reclaim(&mut self, trailing: u64, timeout: Duration) -> Result<bool, Fault> {
-        // These steps need no space, so they get a node out of a checkpoint that does not fit.
+        // These steps need no space, so they help even if a checkpoint does not fit yet.
         self.machine.trim_wal()?;
         let last = self.machine.applied().index.saturating_sub(trailing);
         self.saver().compact(last.min(self.machine.marked().index));
@@ -360,6 +376,7 @@ impl Writer {
         self.give_back_log().map(|()| is_complete)
     }
 
+    /// Returns the disk space of compacted log entries to the file system.
     pub(super) fn give_back_log(&mut self) -> Result<(), Fault> {
         let given_back = self.saver().log.give_back();
         self.note_log_size();
@@ -378,13 +395,14 @@ impl Writer {
     }
 }
 
-/// Tells when a node has become idle. It then flushes its cache, and shrinks its WAL and its log.
+/// Detects when a node has become idle. The node then flushes its cache, and shrinks its WAL and
+/// its log.
 pub(super) struct IdleTimer {
     pause: Duration,
     /// The applied index at `since`.
     applied: Index,
     since: Instant,
-    /// The applied index when a checkpoint began, after which the files shrink.
+    /// The applied index at the start of a checkpoint after which the files are to be shrunk.
     checkpoint_at: Option<Index>,
 }
 
@@ -394,7 +412,7 @@ impl IdleTimer {
         Self { pause: interval.max(PAUSE_MIN), applied: 0, since: os::now(), checkpoint_at: None }
     }
 
-    /// The time since an entry was applied, as far as earlier calls have seen.
+    /// Returns the time since `applied` last changed, as far as earlier calls have observed.
     pub(super) fn time(&mut self, applied: Index) -> Duration {
         if applied != self.applied {
             (self.applied, self.since) = (applied, os::now());
@@ -402,7 +420,7 @@ impl IdleTimer {
         os::since(self.since)
     }
 
-    /// Whether another long pause has passed.
+    /// Whether another long pause has passed. If so, restarts the timer.
     fn take_pause(&mut self, applied: Index) -> bool {
         let has_passed = self.time(applied) >= self.pause;
         if has_passed {

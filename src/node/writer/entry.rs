@@ -1,4 +1,8 @@
-//! Builds the log entry of requests that have run: their pages, and their SQL for the history.
+//! Builds the log entry for requests that the leader has just run.
+//!
+//! The entry contains the changed pages, which are all that other nodes apply. It also records each
+//! request's SQL, outcome and sender, with any necessary redaction, for `quorlite history` and
+//! `quorlite revert`.
 
 use std::io::Read as _;
 
@@ -21,7 +25,8 @@ use crate::os::fs::File;
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: usize = 4 << 10;
 
-/// Where an entry's changes are stored.
+/// Where an entry's changes are stored: in the entry itself, or in a separate file (a detached
+/// body).
 pub(super) enum ChangesLocation {
     Inline(Vec<u8>),
     InBody(StagedBody),
@@ -66,7 +71,8 @@ pub(super) fn build_entry(
     PreparedEntry { command, body, ran }
 }
 
-/// What the history keeps of a request: its SQL, its row counts, its sender and its record.
+/// Builds what the entry records about a request: its SQL, its row counts, its sender and its
+/// `RequestRecord`.
 fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEffects>) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
@@ -81,7 +87,7 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
         record.origin = WriteOrigin::Queue;
     }
     let Asked { payload, outcomes } = match &request.job {
-        // A repeat has not run, so the history must not list it.
+        // A repeated request has not run again, so the history must not list it.
         WriteJob::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
         WriteJob::Batch(batch) => {
             let payload = Asked::recorded(&request.payload, || {
@@ -111,7 +117,7 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
     Asked { payload, outcomes }
 }
 
-/// Returns the start of a script as a JSON array, and whether that lacks a part of the script.
+/// Returns the redacted start of a script as a JSON array, and whether the script was truncated.
 fn beginning_of(staged: &StagedBody, redact: fn(&str) -> String) -> (Vec<u8>, bool) {
     let mut beginning = Vec::new();
     let read = File::open(staged.path())
@@ -123,7 +129,7 @@ fn beginning_of(staged: &StagedBody, redact: fn(&str) -> String) -> (Vec<u8>, bo
     beginning.truncate(SCRIPT_BYTES_SHOWN);
     let sql = String::from_utf8_lossy(&beginning);
     let mut shown = redact(&sql);
-    // Older releases recognise the cut by this suffix, or by the length.
+    // Older releases recognise truncation by this suffix, or by the length.
     if is_cut && shown.len() != sql.len() {
         shown.push_str(TRUNCATED);
     }

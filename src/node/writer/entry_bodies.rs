@@ -1,4 +1,12 @@
-//! Keeps the detached bodies that log entries refer to, because a restart may need them again.
+//! Keeps alive the detached bodies that log entries refer to.
+//!
+//! A detached body is a large payload, such as an uploaded database, that is stored as a separate
+//! file and identified by its SHA-256. Bodies are reference-counted. Each entry in the log holds a
+//! reference until it is compacted or truncated, because a restart may need to apply the entry
+//! again.
+//!
+//! A load turns its body into the database file, which consumes the body. If a later entry refers
+//! to the same body, the load uses a copy.
 
 use std::collections::VecDeque;
 use std::ops::{RangeBounds, RangeInclusive};
@@ -21,15 +29,17 @@ use crate::util::injected_bug::{InjectedBug, planted};
 /// Interval between requests for a missing body.
 const WANT_EVERY: Duration = Duration::from_secs(5);
 
-/// The writer's view of the bodies.
+/// The bodies of the entries in the log.
 pub(super) struct EntryBodies {
     pub(super) body_refs: Arc<BodyRefs>,
-    /// Entry indexes, their bodies and the bodies' sizes. Each holds a reference.
+    /// The index, body hash and body size of each entry that has a body. Each element holds one
+    /// reference.
     named: VecDeque<(Index, String, u64)>,
-    /// Asks the scrub thread to fetch missing bodies.
+    /// The queue of the scrub thread, which fetches missing bodies.
     tasks: Sender<ScrubTask>,
     wanted_at: Option<Instant>,
-    /// The body that is becoming the database. No entry appended meanwhile may name it.
+    /// The body that is becoming the database. No entry that is appended in the meantime may refer
+    /// to it.
     consumed: Option<String>,
 }
 
@@ -50,7 +60,8 @@ impl ConsumedFile {
 }
 
 impl EntryBodies {
-    /// Takes over the bodies in `named`, which must already be claimed.
+    /// Takes ownership of the references in `bodies_by_index`, which must already have been
+    /// acquired.
     pub(super) fn new(
         body_refs: Arc<BodyRefs>,
         named: Vec<(Index, String)>,
@@ -75,7 +86,7 @@ impl EntryBodies {
         }
     }
 
-    /// Bytes of the bodies of the entries in `range`.
+    /// Returns the total size of the bodies of the entries in `range`.
     pub(super) fn bytes_in(&self, range: impl RangeBounds<Index>) -> u64 {
         self.named.iter().filter(|(index, ..)| range.contains(index)).map(|(.., bytes)| bytes).sum()
     }
@@ -120,13 +131,13 @@ impl EntryBodies {
             self.consumed = Some(sha256.to_owned());
             return Ok(ConsumedFile::Body(path));
         }
-        // The next start removes a copy that is left over.
+        // If the process crashes, the next start removes the leftover copy.
         let copy = durable::temporary_path(&path);
         fs::copy(path, &copy).map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
         Ok(ConsumedFile::Copy(copy))
     }
 
-    /// Cleans up after `consume`. `has_become` says whether the file is now the database.
+    /// Cleans up after `consume`. `is_installed` is whether the file has become the database.
     pub(super) fn end_use(&mut self, sha256: &str, used: &ConsumedFile, has_become: bool) {
         self.consumed = None;
         let removed = match used {

@@ -1,11 +1,13 @@
-//! Lets other writes wait, so that a revert can decide on a database that stands still.
+//! Enforces a write hold, with which a revert keeps other writes waiting. The database then does
+//! not change between the revert's analysis and its SQL script. `Handle::hold_writes` requests the
+//! hold.
 
 use super::Writer;
 use crate::node::proposals::{WriteJob, WriterRequest};
 
 impl Writer {
-    /// Whether no request may run because of a hold. One that passes it moves to the front. No
-    /// transaction may be open.
+    /// Whether a hold prevents all queued requests from running. A request that is exempt from the
+    /// hold is moved to the front of the queue. No transaction may be open.
     pub(super) fn holds_writes(&mut self) -> bool {
         let is_quiet = self.write_hold.is_some() && self.is_idle() && self.is_free();
         let Some(hold) = &self.write_hold else { return false };
@@ -23,7 +25,9 @@ impl Writer {
     }
 }
 
-/// Locks and settings are no rows, and a lock would expire while it waits. Each runs alone.
+/// Whether a request is exempt from the hold. Besides the revert's own script, that applies to
+/// locks and settings, because they are not rows and a lock could expire while it waited. Each such
+/// request runs alone.
 fn passes(WriterRequest { job, options, .. }: &WriterRequest) -> bool {
     match job {
         WriteJob::Batch(_) => options.is_lock_request,

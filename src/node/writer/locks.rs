@@ -1,7 +1,9 @@
-//! Turns a lock request into a change of the cluster state.
+//! Turns a request for a named lock into a change of the cluster state (the replicated map of
+//! users, settings and locks).
 //!
-//! It runs while no entry is in flight. So the move of the locks misses no write to their stored
-//! table, and each later request knows of the move.
+//! Older releases store the locks in a database table, and the first lock request after the cluster
+//! state exists moves them there. A lock request runs only while no entry is in flight, so that the
+//! move misses no write to that table, and every later request sees the move.
 
 use super::Writer;
 use crate::command::Command;
@@ -9,7 +11,8 @@ use crate::db::running;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 
 impl Writer {
-    /// Runs a lock request. Returns any other request, and one for the stored table.
+    /// Handles `request` if it is a lock request, and returns `None`. Returns the request unchanged
+    /// if it must run as ordinary SQL, which includes a lock request for the old table.
     pub(super) fn run_if_locks(&mut self, request: WriterRequest) -> Option<WriterRequest> {
         let batch = match &request.job {
             WriteJob::Batch(batch) if request.options.is_lock_request => batch,
@@ -27,7 +30,8 @@ impl Writer {
         match ran {
             Ok(None) => return Some(request),
             _ if !request.begin_commit() => request.refuse_killed(&self.shared),
-            // Even without a change, only an entry proves that these locks are the current ones.
+            // Propose an entry even if nothing changed, because only its commit proves that the
+            // request saw the current locks.
             Ok(Some((outcomes, after))) => {
                 let (command, body) = Command::of_state_change(&state.change_to(&after));
                 let ran = vec![ExecutedRequest { request, outcomes }];

@@ -1,7 +1,9 @@
-//! The writer's housekeeping between batches.
+//! The writer thread's housekeeping between batches.
 //!
-//! It carries out orders, watches the disk, and keeps slow readers from growing the WAL without
-//! bound. A limit cancels the oldest backup or read, never a write.
+//! This module handles the messages that need the database, such as requests for a snapshot or a
+//! checkpoint. It also runs the periodic checks: it watches the disk, starts checkpoints, expires
+//! sessions, and keeps slow readers from growing the WAL without bound. When the WAL exceeds a
+//! limit, the oldest backup or read is cancelled, never a write.
 
 use std::time::{Duration, Instant};
 
@@ -16,19 +18,21 @@ use crate::node::messages::{ScrubTask, WriterOrder};
 use crate::os;
 use crate::raft::{EntryId, Index};
 
-/// Interval between size checks: cheap, yet a fast writer cannot overshoot the limits by much.
+/// Interval between the periodic checks. They are cheap at this rate, yet fast writes cannot
+/// overshoot the limits by much.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Longest sleep of an idle writer.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// Reads that block a checkpoint are cancelled once the WAL has this many times its due size.
+/// Reads that block a checkpoint are cancelled once the WAL reaches this multiple of the size that
+/// triggers a checkpoint.
 const DUES_BEFORE_READS_END: u64 = 8;
 
-/// Free memory goes back to the OS this often during writes. That takes a few milliseconds.
+/// How often free memory is returned to the OS during writes. Doing so takes a few milliseconds.
 const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(2);
 
-/// The same without writes. Reads free memory too, and so do threads that end.
+/// How often free memory is returned without writes. Reads and exiting threads also free memory.
 const RETURN_MEMORY_IDLE_EVERY: Duration = Duration::from_secs(10);
 
 /// Minimum age of a read that is cancelled to limit the WAL.
@@ -37,7 +41,8 @@ const READ_AGE_MIN: Duration = Duration::from_secs(1);
 /// Interval between attempts to repair a diverged database.
 const REPAIR_EVERY: Duration = Duration::from_mins(1);
 
-/// Interval between comparisons while waiting to start page replication.
+/// Interval between comparisons of the nodes' data, while a cluster that replicates SQL waits to
+/// switch to replicating pages.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Maintenance {
@@ -75,10 +80,10 @@ impl Maintenance {
         }
     }
 
-    /// Asks for `task`, which may replace the database.
+    /// Queues `task`, which may replace the database, at most once per `REPAIR_EVERY`.
     pub(super) fn ask_for_repair(&mut self, task: ScrubTask) {
         if is_due(&mut self.repaired_at, REPAIR_EVERY) {
-            // If the queue is full, a later call asks again.
+            // If the queue is full, a later call tries again.
             self.tasks.try_send(task).ok();
         }
     }
@@ -89,7 +94,7 @@ impl Maintenance {
 }
 
 impl Writer {
-    /// Carries out an order that must run between batches.
+    /// Handles a message that needs the database, and so must wait until no batch is running.
     pub(super) fn handle_order(&mut self, order: WriterOrder) {
         match order {
             WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. } => self.pin(order),
@@ -143,7 +148,8 @@ impl Writer {
             return;
         }
         self.maintenance.checked_at = os::now();
-        // Writes to open files would go on, into a directory that the next start does not see.
+        // Detect a replaced data directory. Writes to open files would otherwise continue in a
+        // directory that the next start does not see.
         os::fs::confirm_directory(self.machine.folder());
         self.pin_due();
         self.return_memory();
@@ -155,10 +161,11 @@ impl Writer {
         }
         self.check_space();
         if self.shared.writer.disk_space().is_short {
-            // Writes matter more than an archive without a gap.
+            // Drop the entries that were saved for the archive, because writes matter more than an
+            // archive without gaps.
             self.shared.unarchived.give_up(Index::MAX);
         }
-        // It goes first, because a flush would put the WAL to use again.
+        // Shrink first, because a flush would put the WAL back into use.
         self.shrink_if_freed();
         self.write_back_if_due();
         self.end_costly_readers();
@@ -173,9 +180,11 @@ impl Writer {
     /// Cancels backups and reads that keep a large WAL from being copied.
     fn end_costly_readers(&mut self) {
         let wal = self.machine.wal().unwrap_or_default();
-        // A fully copied WAL has its size from past writes, and ending a reader gains nothing.
+        // A fully copied WAL is large only because of earlier writes, so cancelling a reader would
+        // gain nothing.
         let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
-        // What was written before a snapshot is a passing peak: the next checkpoint copies it.
+        // Frames written before a snapshot was pinned are only a temporary peak, because the next
+        // checkpoint copies them. Only a snapshot older than the last change holds the WAL back.
         let is_outdated = self.machine.pins().has_older_than(self.machine.standing().changed);
         let is_held_back = !self.machine.is_whole()
             && !self.machine.is_writing_back()
@@ -213,10 +222,14 @@ impl Writer {
         }
     }
 
-    /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
+    /// Compacts the log up to the load (replacement of the database) in entry `id`. The checkpoint
+    /// record is at that entry, so earlier entries are not needed here.
+    ///
+    /// Entries that an archive still needs are saved first, and a leader pins the loaded database
+    /// for each archive's next backup.
     pub(super) fn after_load(&mut self, id: EntryId) {
         let (unarchived, log) = (&self.shared.unarchived, self.saver().log.reader());
-        // Half of the free space stays for the writes that follow.
+        // Leave half of the free space for the writes that follow.
         let space =
             self.shared.writer.disk_space().free_bytes.saturating_sub(self.space.free_bytes_min())
                 / 2;

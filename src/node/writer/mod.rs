@@ -1,18 +1,27 @@
-//! The writer thread, the only thread that writes to the Raft log and to SQLite.
+//! The writer thread, which is the only thread that writes to the Raft log and to SQLite.
 //!
-//! All orders that queue up while it is busy form one batch: one log write, one sync and one SQLite
-//! transaction. A slow disk thus gets larger batches without tuning. The writer must never
-//! acknowledge or apply an entry that is not durable in its own log.
+//! On every node, the writer saves the entries that the consensus thread sends it, and applies
+//! those that are committed. On the leader it also runs clients' SQL in the *draft*, a
+//! copy-on-write overlay of the database that readers cannot see, and proposes the changed pages as
+//! log entries.
 //!
-//! Each turn must run these steps in order:
+//! All messages (`WriterMessage`) that queue up while the writer is busy form one batch, with one
+//! log write, one sync and one SQLite transaction. A slow disk therefore gets larger batches
+//! without tuning. The writer must never acknowledge or apply an entry that is not durable in its
+//! own log.
 //!
-//! 1. gather: take the queued orders (`saving`);
-//! 2. save: append to the log, sync once, notify the consensus thread (`saving`);
-//! 3. apply: write committed entries to the database and respond to callers (`applying`);
-//! 4. run: on a leader, run client requests and propose their changes (`running`,
-//!    `transactions`, `deposed`);
-//! 5. maintain: carry out other orders (`maintenance`), and do a slice of a checkpoint
-//!    (`checkpoints`).
+//! Each turn (one iteration of the main loop) must run these steps in order:
+//!
+//! 1. Receive the queued messages (`saving`).
+//! 2. Append to the log, sync once, and notify the consensus thread (`saving`).
+//! 3. Write committed entries to the database, and respond to their callers (`applying`).
+//! 4. On a leader, run client requests and propose their changes (`running`, `transactions`,
+//!    `deposed`).
+//! 5. Handle the other messages (`maintenance`), and do one slice of a checkpoint (`checkpoints`).
+//!
+//! The remaining modules support these steps. `disk_space`, `free_space`, `space_policy` and
+//! `shrinking` manage disk space, `retention` and `compaction` trim the log, and `replacing`
+//! installs a whole new database.
 
 mod account;
 mod applying;
@@ -74,8 +83,10 @@ use crate::raft::{Index, Term};
 use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::Outbox;
 
+/// The state of the writer thread.
 pub(super) struct Writer {
-    /// Also used during statements. Hold this lock across a SQLite call only to freeze the log.
+    /// The log and the queues. SQLite's callback also uses them while a statement runs, so hold
+    /// this lock across an SQLite call only to keep the log from changing.
     saver: Arc<Mutex<LogSaver>>,
     machine: StateMachine,
     shared: Arc<SharedState>,
@@ -85,37 +96,41 @@ pub(super) struct Writer {
     space: DiskSpace,
     freed: FreedSpace,
     idle: IdleTimer,
-    /// I/O errors since the last success.
+    /// Consecutive I/O errors since the last success.
     io_errors: u32,
     /// When to retry an entry that failed to apply.
     retry_at: Option<Instant>,
     /// When the last transaction of committed entries began.
     applied_at: Instant,
+    /// Requests for a snapshot at an index that has not been applied yet.
     pins_at: Vec<PinAt>,
     /// Set while a repair waits for the leader's database.
     apply_pause: Option<ApplyHold>,
     /// Entries that the operator has listed to be skipped.
     skipped: BTreeSet<Index>,
-    /// Cloned into each in-flight entry made here, so the reference count counts them.
+    /// Each in-flight entry that this writer has proposed holds a clone, so the reference count
+    /// counts those entries.
     under_way: Arc<()>,
-    /// The last request that was taken from the queue changes the cluster state.
+    /// The last request taken from the queue changes the cluster state (users, settings and locks).
     has_proposed_state: bool,
-    /// The term in which that request has seen the cluster state.
+    /// The term in which that request saw the cluster state. Its entry must be proposed in the same
+    /// term.
     required_term: Option<Term>,
-    /// How many requests to run one by one because their batch hit a fault.
+    /// How many of the next requests must run one by one, because their batch hit a fault.
     one_by_one: usize,
-    /// The seed of the last stamp that the writer issued.
+    /// The random seed that the writer last issued for a request or an entry.
     seed: u64,
     consensus: ConsensusDriver,
-    /// An entry whose changes are being sent to the peers ahead of it.
+    /// An entry whose changes are too large for the log, and are being sent to the peers before it
+    /// is proposed.
     detaching: Option<DetachedUpload>,
     write_hold: Option<WriteHoldOrder>,
     /// Set while a transaction is open in the draft.
     transaction: Option<OpenTransaction>,
     sessions: Arc<Sessions>,
-    /// Set with change data capture.
+    /// The queue of undelivered change events. Set only with change data capture.
     outbox: Option<Arc<Outbox>>,
-    /// Whether the outbox has been told that the latest changes came without events.
+    /// Whether the outbox already has a notice that the latest changes came without events.
     lacks_events: bool,
     announces_loads: bool,
     outbox_opener: OutboxOpener,
@@ -123,8 +138,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Takes over the log and the database. The caller must keep the lock until the node has
-    /// stopped.
+    /// Takes ownership of the log and the database. The caller must keep the returned directory
+    /// lock until the node has stopped.
     pub(super) fn new(
         directory: DataDirectory,
         settings: &Settings,
@@ -186,7 +201,8 @@ impl Writer {
         (writer, lock)
     }
 
-    /// Runs until told to stop.
+    /// The main loop of the writer thread. Returns after `WriterMessage::Stop` and a final
+    /// checkpoint.
     pub(super) fn run(mut self) {
         self.shared.writer.thread.set(os::thread_id());
         let saver = Arc::clone(&self.saver);
@@ -200,7 +216,8 @@ impl Writer {
         self.apply_committed();
         self.last_checkpoint();
         self.machine.save_sums();
-        // Without the note, the next start only needs its log.
+        // Ignore a failure, because without this marker file the next start merely depends on its
+        // log.
         stopped::write(self.machine.folder(), self.saver().log.last()).ok();
     }
 
@@ -214,7 +231,8 @@ impl Writer {
         os::lock(&self.saver)
     }
 
-    /// Waits up to `wait_max` for orders and processes one batch. Returns true if it was the last.
+    /// Waits up to `wait_max` for messages and processes one batch. Returns true if the thread
+    /// should stop.
     pub(super) fn turn(&mut self, wait_max: Duration) -> bool {
         let wait_max = if self.can_apply() { wait_max.min(self.apply_delay()) } else { wait_max };
         let wait_max = wait_max.min(self.checkpoints.pause.unwrap_or(wait_max));
@@ -249,7 +267,7 @@ impl Writer {
         self.retry_at.map_or(maintenance, |at| maintenance.min(until(at)))
     }
 
-    /// Makes all queued appends and installs durable.
+    /// Makes all queued appends and snapshot installations durable.
     fn save(&mut self) {
         loop {
             let install = self.saver().save(true);
@@ -261,7 +279,7 @@ impl Writer {
     }
 }
 
-/// The simulation's view of the writer.
+/// Accessors for the simulation.
 #[cfg(test)]
 mod simulated {
     use super::{Index, Writer};

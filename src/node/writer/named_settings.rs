@@ -1,4 +1,8 @@
-//! Puts the named settings into effect at their entry, so each later write runs with them.
+//! Puts the named settings, such as the undo log's limits and the transaction timeouts, into effect
+//! on this node.
+//!
+//! The settings are part of the replicated cluster state. The writer thread applies them at the
+//! entry that changes them, so that every later write runs with the new values.
 
 use std::sync::Arc;
 
@@ -10,6 +14,8 @@ use crate::os;
 use crate::settings::{ForgottenPast, Setting, SettingValues};
 
 impl Writer {
+    /// Sets the undo log's limits on age and size. Records up to the entry `forgotten` are
+    /// discarded.
     fn limit_past(&mut self, values: &SettingValues, forgotten: u64) {
         let number = |setting| values.get(setting).as_u64().unwrap_or(0);
         let percent = os::disk_bytes(self.machine.folder()) / 100;
@@ -22,7 +28,8 @@ impl Writer {
         });
     }
 
-    /// Follows the applied cluster state. With `is_at_entry`, its last change is the last entry.
+    /// Applies the settings in the current cluster state. `is_at_entry` means that the last applied
+    /// entry changed them, as opposed to a startup or a snapshot.
     pub(super) fn follow_settings(&mut self, is_at_entry: bool) {
         let before = self.shared.writer.setting_values.get();
         let state = self.machine.standing().cluster_state();
@@ -35,7 +42,8 @@ impl Writer {
         let recurses = values.is_on(Setting::RECURSIVE_TRIGGERS);
         if recurses != before.is_on(Setting::RECURSIVE_TRIGGERS) {
             connection::set_recursive_triggers(recurses);
-            // Only new connections get it. No request runs while a change is on its way.
+            // Only new connections get this setting, so replace the existing ones. That is safe
+            // because no request runs while a settings change is in flight.
             self.machine.drop_draft();
             let readers = self.machine.readers();
             readers.switch(&readers.path());

@@ -1,4 +1,8 @@
-//! Opens and removes the outbox while the node runs, as `cdc-config` is set and unset.
+//! Opens and removes the outbox while the node runs, when the `cdc-config` setting is set or unset.
+//!
+//! The outbox is the durable queue of undelivered events for change data capture. Opening it can
+//! fail, for example on a full disk, so the request is remembered and retried before the next write
+//! is applied.
 
 use std::path::PathBuf;
 
@@ -11,7 +15,7 @@ use crate::storage::outbox::{Opening, Outbox};
 pub(super) struct OutboxOpener {
     folder: PathBuf,
     free_bytes_min: u64,
-    /// Set until the outbox is open. No write is applied meanwhile.
+    /// The pending request, until the outbox is open. No write is applied in the meantime.
     due: Option<Opening>,
 }
 
@@ -21,7 +25,8 @@ impl OutboxOpener {
         Self { folder, free_bytes_min, due: None }
     }
 
-    /// Asks for an outbox that begins after `applied`, or where an earlier request began.
+    /// Requests an outbox that begins after `applied`. If a request is already pending, its start
+    /// is kept.
     pub(super) fn request(&mut self, applied: Index, had_events: bool, bytes_max: u64) {
         let free_bytes_min = self.free_bytes_min;
         let first = Opening { applied, had_events, free_bytes_min, ..Opening::default() };
@@ -32,12 +37,13 @@ impl OutboxOpener {
         self.due.is_some()
     }
 
-    /// Opens the requested outbox. `last` is the end of the log.
+    /// Opens the requested outbox, or returns `None` if none was requested. `last` is the last
+    /// index of the log.
     pub(super) fn open(&mut self, applied: Index, last: Index) -> Result<Option<Outbox>, Fault> {
         let Some(due) = self.due else { return Ok(None) };
         let opened = Outbox::open(&self.folder, Opening { last, ..due });
         let outbox = opened.map_err(|error| Fault::unwritable(&error))?;
-        // A snapshot may have come since the first attempt.
+        // A snapshot may have been installed since the first attempt.
         outbox.jump_to(applied);
         self.due = None;
         Ok(Some(outbox))

@@ -1,7 +1,8 @@
-//! Drops the writes that have waited for their whole timeout, are killed, or have no client.
+//! Drops queued writes that have timed out, were killed, or whose client has disconnected.
 //!
-//! A request in the queue has had no effect, and only the writer thread takes it from there. So one
-//! that is dropped here is never applied.
+//! A queued request has had no effect yet, and only the writer thread takes requests from the
+//! queue. A request that is dropped here is therefore never applied, and its client can safely be
+//! told that nothing was written.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ const OVERDUE: &str = "nothing was written: earlier writes kept this one from be
 const ABANDONED: &str = "nothing was written: the client had gone before this write could begin";
 
 impl LogSaver {
-    /// How long the writer may sleep before a waiting request is overdue.
+    /// Returns how long the writer may sleep before a queued request times out.
     pub(super) fn until_overdue(&self) -> Duration {
         self.overdue_at().map_or(Duration::MAX, |at| at.saturating_duration_since(os::now()))
     }
@@ -26,7 +27,8 @@ impl LogSaver {
     }
 
     pub(super) fn drop_overdue(&mut self) {
-        // Each check is a system call, so the other requests are checked when their turn comes.
+        // Check only the front of the queue, because detecting a disconnected client costs a system
+        // call. The other requests are checked when they reach the front.
         while let Some(first) =
             self.requests.pop_front_if(|first| first.is_killed() || first.options.is_abandoned())
         {
@@ -43,6 +45,8 @@ impl LogSaver {
         }
     }
 
+    /// Drops the barriers that are no longer needed. A barrier is the empty write that a strong
+    /// read queues in order to wait for earlier writes.
     pub(super) fn drop_old_barriers(&mut self) {
         if self.requests.iter().any(|request| request.options.is_old_barrier()) {
             self.drop_all(WriteOptions::is_old_barrier);

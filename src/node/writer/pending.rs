@@ -1,7 +1,8 @@
-//! Caches saved entries until they are applied, to avoid reading them back from the log.
+//! Caches saved log entries until they are applied, so that the writer thread need not read them
+//! back from the log. On a leader, the cached entries also hold the callers that wait for them.
 //!
-//! The cache can have gaps after startup or after a follower evicts entries. So it returns only
-//! consecutive entries, beginning with the next one to apply.
+//! The cache can have gaps after startup, or after a follower has evicted entries. It therefore
+//! returns only consecutive entries, beginning with the next one to apply.
 
 use std::collections::VecDeque;
 
@@ -13,11 +14,11 @@ use crate::storage::Entry;
 /// Bytes of entries that a follower keeps in memory until they are committed.
 const BYTES_MAX: usize = 16 << 20;
 
-/// The entries in memory, by rising index.
+/// The cached entries, in ascending order of index.
 #[derive(Default)]
 pub(super) struct UnappliedEntries {
     entries: VecDeque<NewEntry>,
-    /// Bytes of their bodies.
+    /// The total size of the entries' bodies.
     bytes: usize,
 }
 
@@ -117,8 +118,8 @@ mod tests {
         indexes
     }
 
-    /// After startup the log is read in parts while new entries arrive. The gap must not be
-    /// skipped.
+    /// After startup, the log is read in parts while new entries arrive. The gap between them must
+    /// not be skipped.
     #[test]
     fn entries_are_given_out_without_gaps() {
         let mut pending = UnappliedEntries::default();

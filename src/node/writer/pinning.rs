@@ -1,4 +1,9 @@
-//! Pins snapshots. A pin waits for no flush, no checkpoint and no long statement.
+//! Pins snapshots of the database for backups, digests and scrubs.
+//!
+//! A pin is a read transaction that the writer thread opens between two entries, so that it
+//! corresponds to an exact log position. A pin does not wait for a flush or a checkpoint. It does
+//! not wait for a long statement either, because the statement periodically calls back to serve pin
+//! requests.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -10,7 +15,7 @@ use crate::node::messages::{PinAt, WriterOrder};
 use crate::os;
 use crate::raft::Index;
 
-/// How often a running statement looks for pins. Ordinary writes end sooner.
+/// How often a running statement checks for pin requests. Ordinary writes finish sooner.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {
@@ -38,8 +43,8 @@ impl Writer {
     }
 }
 
-/// Returns the pause of a draft. It carries out pins once the draft has run for a while, and
-/// calls `check` each time.
+/// Returns the callback that runs periodically during a statement. Once per `CHECK_EVERY`, it calls
+/// `check` and serves the queued pin requests.
 pub(super) fn meanwhile(
     saver: &Mutex<LogSaver>,
     mut check: impl FnMut(),

@@ -1,31 +1,37 @@
-//! Limits work that wears flash memory, and that no write depends on. It is pure.
+//! Rate-limits optional disk work that wears flash memory: small flushes of the page cache, and
+//! checkpoints that only shrink files. No write depends on this work.
 //!
-//! A person who tries a few commands gets that work at once. A sensor does not get it for each row.
+//! The limits are token buckets. A person who tries a few commands sees the files updated
+//! immediately, whereas a sensor that writes a row every few seconds does not cause a flush for
+//! each row. This module does no I/O and reads no clock.
 
 use std::time::{Duration, Instant};
 
 use crate::raft::Index;
 
-/// How often the work may run in a row.
+/// The bucket's capacity: how many times the work may run in a burst.
 const BURST: u32 = 8;
 
-/// A flush writes to three files and to the journal of the file system, as much as the log does for
-/// several rows. It is worth that for this many bytes or entries, or after a pause this long.
+/// A flush writes to three files and to the file system's journal, which costs as much as logging
+/// several rows. It is always worth that for this many bytes, for `FLUSH_ENTRIES` entries, or after
+/// a pause of `FLUSH_PAUSE`.
 const FLUSH_BYTES: u64 = 1 << 20;
 const FLUSH_ENTRIES: u64 = 256;
 const FLUSH_PAUSE: Duration = Duration::from_mins(1);
 
-/// How often any other flush may run in the long term.
+/// The long-term interval between all other flushes.
 const SMALL_FLUSH_EVERY: Duration = Duration::from_hours(1);
 
-/// The default is full.
+/// A token bucket that holds up to `BURST` tokens. The default value is full.
 #[derive(Default)]
 pub(super) struct WearRation {
+    /// When the bucket will be full again.
     full_at: Option<Instant>,
 }
 
 impl WearRation {
-    /// Returns whether the work may run now, and counts it if so. `every` is its long-term pace.
+    /// Takes a token if one is available, and returns whether it did. One token is added per
+    /// `every`.
     pub(super) fn take(&mut self, now: Instant, every: Duration) -> bool {
         let full_at = self.full_at.map_or(now, |at| at.max(now)) + every;
         let is_left = full_at <= now + every * BURST;
@@ -36,15 +42,17 @@ impl WearRation {
     }
 }
 
+/// Decides whether a flush of the page cache is worth its wear.
 #[derive(Default)]
 pub(super) struct FlushRation {
     small: WearRation,
-    /// The last entry that is known to have left the cache.
+    /// The last entry that is known to have been flushed.
     pub(super) flushed: Index,
 }
 
 impl FlushRation {
-    /// Whether to flush a cache of `bytes`. It has the entry `applied` since `applied_at`.
+    /// Whether to flush a cache that holds `bytes`. `applied` is the last applied entry, and
+    /// `applied_at` is when it was applied. A small flush consumes a token.
     pub(super) fn take(
         &mut self,
         bytes: u64,
@@ -58,14 +66,15 @@ impl FlushRation {
     }
 }
 
-/// What a smaller database has yet to give back to the disk.
+/// The disk space that a shrunken database has yet to return to the file system.
 #[derive(Default)]
 pub(super) struct FreedSpace {
     /// How far the database is below its largest size since the files last shrank.
     pub(super) bytes: u64,
-    /// The entry that a checkpoint must cover first.
+    /// The entry that a checkpoint must cover before the files can shrink.
     pub(super) index: Index,
-    /// When that was last attempted. The wait also lets other members receive the entry.
+    /// When that checkpoint was last attempted. The wait after this time also lets other members
+    /// receive the entry.
     pub(super) tried_at: Option<Instant>,
     pub(super) checkpoints: WearRation,
 }

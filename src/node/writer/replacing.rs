@@ -1,12 +1,15 @@
-//! Replaces the whole database: by the leader's snapshot, or by a load that a stuck node jumps to.
+//! Replaces the whole database outside the normal order of applying entries. There are three cases:
 //!
-//! A repair applies nothing until the snapshot arrives, so the database never moves backwards. The
-//! log and the vote are kept, and entries after the snapshot are applied from the log. The log must
-//! hold the snapshot's last entry, and that entry must be committed.
-//!
-//! A restore rescues a node that cannot take the next entry, for corruption or for lack of space. A
-//! load replaces all data, so the entries before it need not be applied. They are passed in the
-//! same step that installs the file. If that fails, the node stays where it was.
+//! * A follower that is too far behind installs the leader's snapshot, and restarts its log after
+//!   it.
+//! * A repair replaces a damaged database with the leader's snapshot, but keeps the log and the
+//!   vote. Nothing is applied until the snapshot arrives, so the database never moves backwards.
+//!   The snapshot's last entry must be in the local log and committed, and later entries are
+//!   applied from the log.
+//! * A node that cannot apply the next entry, because of corruption or lack of space, skips ahead
+//!   to a later committed load (such as a restore). A load replaces all data, so the entries before
+//!   it need not be applied. They are skipped in the same step that installs the file, so that the
+//!   node stays where it was if that step fails.
 
 use super::Writer;
 use super::saving::or_die;
@@ -22,8 +25,8 @@ use crate::stats::{self, Stat};
 use crate::storage::Entry;
 
 impl Writer {
-    /// Installs the leader's database and restarts the log after it. The mark is written first and
-    /// records the log's new start, in case of a crash between the two steps.
+    /// Installs the leader's snapshot and restarts the log after it. The checkpoint record (`Mark`)
+    /// is written first and includes the log's new start, in case of a crash between the two steps.
     pub(super) fn install(&mut self, LeaderSnapshot { file, standing }: LeaderSnapshot) {
         let last = standing.applied;
         // Hold the lock, because later appends must not reach the log before it is reset.
@@ -43,8 +46,8 @@ impl Writer {
         self.after_snapshot(last, Self::note_log_size);
     }
 
-    /// Installs the snapshot if its entry is committed, and returns whether applying is still
-    /// paused.
+    /// Installs the repair's snapshot if its last entry is committed. Returns whether applying is
+    /// still paused.
     pub(super) fn is_paused(&mut self) -> bool {
         let commit = self.saver().commit;
         let is_committed =
@@ -111,7 +114,8 @@ impl Writer {
         self.after_snapshot(last, |writer| writer.publish_state());
     }
 
-    /// Applies the first committed load, if there is one. Returns whether it did.
+    /// Skips ahead to the first committed load and applies it. Returns false if there is no such
+    /// load.
     pub(super) fn load_over_damage(&mut self) -> Result<bool, Fault> {
         let Some((entry, stamp, sha256)) = self.committed_load() else { return Ok(false) };
         let (id, applied) = (entry.id, self.machine.applied().index);
@@ -159,7 +163,8 @@ impl Writer {
         or_die(self.saver().log.read(index))
     }
 
-    /// Goes on from the leader's database as of `last`. `publish` shows the new state.
+    /// Updates the writer's state after installing the leader's snapshot, which ends at `last`.
+    /// `publish` must publish the new state to other threads.
     fn after_snapshot(&mut self, last: EntryId, publish: fn(&mut Self)) {
         stats::add(Stat::NumRestores, 1);
         self.note_skipped_events();
@@ -171,8 +176,8 @@ impl Writer {
         self.end_pause(Ok(last));
     }
 
-    /// Records the entries that a snapshot from the leader has skipped. They may have changed
-    /// the settings.
+    /// Updates the settings and the outbox of change events after entries were skipped, because
+    /// those entries may have changed the settings.
     fn note_skipped_events(&mut self) {
         self.follow_settings(false);
         if let Some(outbox) = &self.outbox {
@@ -181,7 +186,8 @@ impl Writer {
     }
 }
 
-/// Records what an entry sets apart from the data, because a load keeps that.
+/// Applies a skipped entry's effects other than on the data, such as membership and settings, to
+/// the applied state (`Standing`), because a load preserves them.
 fn carry_over(entry: &Entry, standing: &mut Standing) {
     if entry.kind == EntryKind::Membership {
         standing.set_membership(&String::from_utf8_lossy(&entry.body));
@@ -194,7 +200,8 @@ fn carry_over(entry: &Entry, standing: &mut Standing) {
     {
         standing.chain = Some(pages.to);
         standing.settings.foreign_keys = pages.foreign_keys;
-        // The lineage must be the same as on the nodes that apply the entry.
+        // The lineage (the record of which terms changed the data) must be the same as on the nodes
+        // that apply the entry.
         if pages.has_changes {
             standing.note_change(entry.id, stamp.seed);
         }

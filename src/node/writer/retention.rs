@@ -1,15 +1,17 @@
-//! Decides how many applied entries stay in the log after a checkpoint.
+//! Decides how many applied entries stay in the Raft log after a checkpoint.
 //!
-//! These entries are the *tail*. Other members and the archive may still need them. Sizes count an
-//! entry together with its detached body. An idle node keeps a shorter tail.
+//! These entries are the *tail*. This node no longer needs them, but a lagging member would need a
+//! whole snapshot without them, and the archive (the log copy for point-in-time recovery) would
+//! have a gap. The tail is limited by size, and is shorter on an idle node or when disk space is
+//! low. Sizes include each entry's detached body (a large payload that is stored outside the log).
 
 use super::Writer;
 use crate::node::unarchived;
 use crate::os;
 use crate::raft::Index;
 
-/// Entries kept before a checkpoint in a cluster, so that a briefly absent member or a new leader's
-/// followers do not need the whole database.
+/// The number of recent entries that a cluster member keeps, so that a briefly absent member or a
+/// new leader's followers do not need a snapshot.
 const TAIL_ENTRIES: u64 = 10_000;
 
 /// Size up to which entries are kept for unresponsive members. Beyond it they need a snapshot.
@@ -18,8 +20,8 @@ const TAIL_BYTES: u64 = 64 << 20;
 /// Size up to which entries are kept for responsive members that lag, unless a snapshot is larger.
 const TAIL_BYTES_FOR_LIVE: u64 = 512 << 20;
 
-/// Size of the entries that an idle node keeps although no member is known to lack them. It holds
-/// `TAIL_ENTRIES` small writes.
+/// The size of the recent entries that an idle node keeps even if no member is known to need them.
+/// It is enough for `TAIL_ENTRIES` small writes.
 const TAIL_BYTES_IDLE: u64 = 4 << 20;
 
 impl Writer {
@@ -31,22 +33,23 @@ impl Writer {
         self.tail_within(recent, TAIL_BYTES, live)
     }
 
-    /// Like `tail` on an idle node. A member that has no space for an entry thus gets a snapshot
-    /// once the database is small.
+    /// Like `tail`, with the lower limits for an idle node. As a result, a member that has no space
+    /// for an entry receives a snapshot instead once the database is small.
     pub(super) fn tail_when_idle(&mut self) -> u64 {
         let worth = self.bytes_worth_sending();
         self.tail_within(TAIL_BYTES_IDLE, TAIL_BYTES.min(worth), worth)
     }
 
-    /// Entries beyond this size cost clearly more than a snapshot of the database.
+    /// Returns the size beyond which sending entries costs clearly more than sending a snapshot.
     fn bytes_worth_sending(&mut self) -> u64 {
         (2 * self.machine.database_bytes()).max(TAIL_BYTES_IDLE)
     }
 
-    /// Takes size limits for recent entries, for what any member lacks, and for what a responsive
-    /// member lacks.
+    /// Computes the tail from three size limits: for recent entries, for the entries that any
+    /// member is missing, and for those that a responsive member is missing.
     fn tail_within(&self, recent: u64, for_all: u64, for_live: u64) -> u64 {
-        // A start applies the log before it knows what members and archives lack.
+        // Keep everything during startup, because the node applies its log before it knows what the
+        // members and archives are missing.
         if !self.shared.is_caught_up() && !self.shared.consensus.has_leader() {
             return u64::MAX;
         }
@@ -60,13 +63,13 @@ impl Writer {
         self.entries_within(recent).max(lacked).max(others)
     }
 
-    /// How many applied entries come after `held`, or 0 if they exceed `bytes_max`.
+    /// Returns how many applied entries come after `held`, or 0 if they exceed `bytes_max`.
     fn lacked(&self, held: Option<Index>, bytes_max: u64) -> u64 {
         let held = held.filter(|held| self.bytes_after(*held) <= bytes_max);
         held.map_or(0, |held| self.machine.applied().index.saturating_sub(held))
     }
 
-    /// How many of the last `TAIL_ENTRIES` applied entries fit into `bytes_max`.
+    /// Returns how many of the last `TAIL_ENTRIES` applied entries fit into `bytes_max`.
     fn entries_within(&self, bytes_max: u64) -> u64 {
         let applied = self.machine.applied().index;
         let (mut fit, mut too_many) = (0, TAIL_ENTRIES.min(applied) + 1);
@@ -106,7 +109,8 @@ impl Writer {
             self.saver().log.bytes_on_disk(),
             self.shared.writer.disk_space_without_past().free_bytes,
         );
-        // The last archived entry shows the next leader that its log continues the archive.
+        // Also keep the last archived entry, with which the next leader verifies that its log
+        // continues the archive.
         let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
         match log + bodies {
             ..TAIL_BYTES => unarchived.max(TAIL_ENTRIES),
@@ -115,7 +119,8 @@ impl Writer {
         }
     }
 
-    /// Like `tail_when_short`, while no write lacks room: the archive gets no gap.
+    /// Like `tail_when_short`, but also keeps what the archive and snapshot receivers need. Used
+    /// while no write has failed for lack of space.
     pub(super) fn tail_beside_archive(&self) -> u64 {
         let archived = self.shared.unarchived.archived();
         let unarchived =
@@ -123,8 +128,9 @@ impl Writer {
         self.tail_when_short().max(unarchived).max(self.tail_for_snapshots())
     }
 
-    /// Like `tail` when space is low. The last entries stay, because a member that misses them has
-    /// no space for a snapshot either. Nothing is kept if the disk is full.
+    /// Like `tail`, for when disk space is low. The newest entries are kept, because a member that
+    /// misses them would need a snapshot, for which it has no space either. Nothing is kept if the
+    /// disk is full.
     pub(super) fn tail_when_short(&self) -> u64 {
         let needs = self.shared.consensus.replication.get();
         if !needs.has_others || self.space.is_full() {

@@ -1,14 +1,19 @@
-//! Finds the room for a write: measures the disk, asks `account`, and acts on its verdict.
+//! Frees the disk space that a write needs. A leader does this before it admits a change, and every
+//! node does it before it applies one.
 //!
-//! Scratch goes first: the WAL and the log shrink, and reads and copies end. A leader does this
-//! before it admits a change, and every node before it applies one.
+//! This module measures the disk, lets `space_policy` decide, and acts on the result. Temporary
+//! data is freed first: the WAL and the Raft log shrink, and reads and backups that hold space are
+//! cancelled. Only then are the oldest records of the undo log (the old pages kept for time travel
+//! and reverts) deleted.
 //!
-//! The local past shrinks only for a write or a scheduled backup that then fits, or for the repair
+//! The undo log is trimmed only for a write or a scheduled backup that then fits, or for the repair
 //! of a damaged database. A query, a diff, a transfer, a revert, a restore and a scheduled VACUUM
-//! fail instead. A write whose new pages alone exceed the free space is refused, because its size
-//! is unknown. With `--use-reserve`, it takes the room of a past that is larger than the free
-//! space. A follower cannot refuse a committed write, so one with a smaller disk has a shorter
-//! past.
+//! fail instead.
+//!
+//! A write whose new pages alone exceed the free space is refused, because its total size is
+//! unknown. With `--use-reserve`, such a write may use the space of an undo log that is larger than
+//! the free space. A follower cannot refuse a committed write, so a follower with a smaller disk
+//! keeps a shorter undo log.
 
 use std::io::{BufRead, Seek};
 use std::path::Path;
@@ -28,26 +33,31 @@ use crate::node::requests::Allowance;
 use crate::os::{self, PastUse, fs};
 use crate::storage::durable;
 
-/// The margin when a change is applied. It is less, so that what was admitted still fits.
+/// The free space that must remain when a change is applied. It is less than the margin at
+/// admission, so that an admitted change still fits.
 const APPLY_MARGIN_BYTES: u64 = MARGIN_BYTES / 2;
 
-/// The past does not grow into the room for so many databases. Most reverts fit into that.
+/// The undo log does not grow into the space for this many copies of the database. That is enough
+/// for most reverts.
 const HEADROOM_COPIES: u64 = 4;
 
-/// Nor into the margin that backups leave by default.
+/// The undo log also leaves this much space, which is the margin that backups require by default.
 const HEADROOM_MARGIN_BYTES: u64 = 64 << 20;
 
-/// A backup would save only the result of a large mistake, so its owner has this long to revert it.
+/// Undo records of a large change are not deleted for a backup until they are this old. The change
+/// may be a mistake, which the backup would only preserve, so the user gets this long to revert it.
 const SPARED_FROM_BACKUPS: Duration = Duration::from_hours(24);
 
-/// A gain that makes it worth running a request again. Less may come from other programs.
+/// The gain in free space that justifies running a request again. A smaller gain may come from
+/// other programs.
 const GAIN_BYTES_MIN: u64 = 1 << 20;
 
-/// How long a write waits for scratch to go. A kept state of the archive is checked each second.
+/// How long a write waits for temporary data to be freed. This exceeds the one-second interval at
+/// which a cached state from the archive is checked.
 const SCRATCH_WAIT_MAX: Duration = Duration::from_millis(1500);
 const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// The names of the temporary folders in the data directory begin like this.
+/// Name prefixes of the temporary directories in the data directory.
 const SCRATCH_NAMES: [&str; 5] = ["scratch", "proof", "healing", "rebuilding", ".quorlite-"];
 
 const FEWER_ROWS: &str = "change fewer rows at a time";
@@ -55,7 +65,7 @@ const LATER: &str = "try again when the running backups, reverts and queries hav
 const KEEPS_PAST: &str = "enlarge that disk, and try again. The local past is unchanged";
 
 impl Writer {
-    /// The account without its scratch, which takes longer to measure.
+    /// Measures disk usage, except for temporary data, which is slower to measure.
     fn quick_account(&mut self) -> DiskAccount {
         DiskAccount {
             free: self.free_bytes(),
@@ -65,7 +75,8 @@ impl Writer {
         }
     }
 
-    /// The account for a write whose `own` temporary files go before it needs its room.
+    /// Measures disk usage for a write. `own_temp` is the size of the write's own temporary files,
+    /// which count as free because they are deleted before it needs the space.
     fn account(&mut self, own: u64) -> DiskAccount {
         let quick = self.quick_account();
         let unnamed = os::unnamed_bytes(&self.space.folder);
@@ -74,7 +85,8 @@ impl Writer {
         DiskAccount { free: quick.free.saturating_add(own), scratch, ..quick }
     }
 
-    /// The account in the long run. The log, its bodies and the cache are then scratch too.
+    /// Measures long-term disk usage, in which the log, its detached bodies and the page cache's
+    /// file also count as temporary.
     fn lasting_account(&mut self) -> DiskAccount {
         let (account, saver) = (self.account(0), self.saver());
         let log =
@@ -86,7 +98,8 @@ impl Writer {
         os::free_bytes(self.machine.folder()).unwrap_or(u64::MAX)
     }
 
-    /// Frees the scratch that is in the way of `cost`, and returns the account after that.
+    /// Frees temporary data if a write of `cost` does not fit, and returns the disk usage
+    /// afterwards.
     fn clear_scratch(&mut self, cost: DiskCost, own: u64, past_use: PastUse) -> DiskAccount {
         let quick = self.quick_account();
         let quick = DiskAccount { free: quick.free.saturating_add(own), ..quick };
@@ -100,14 +113,15 @@ impl Writer {
         let mut account = self.account(own);
         let is_crowded = account.judge(cost) == RoomVerdict::Crowded;
         if is_crowded && past_use == PastUse::MayShorten && !self.is_checkpointed() {
-            // The WAL goes only after a checkpoint, which needs room itself.
+            // The WAL can be freed only after a checkpoint, which needs some space itself.
             let scratch = account.scratch.saturating_sub(self.machine.wal_file_bytes());
             let now = DiskAccount { scratch, ..self.quick_account() };
             self.machine.undo_log().give_up(now.due_for(APPLY_MARGIN_BYTES));
             self.reclaim_now();
             account = self.account(own);
         }
-        // A revert would end its own snapshot. What has outlasted one wait is not awaited at once.
+        // Do not wait for a revert, because that would cancel its own snapshot. Also do not wait
+        // again soon after a wait has timed out.
         if past_use == PastUse::Keep || !DiskSpace::is_time(self.space.waited_at) {
             return account;
         }
@@ -128,8 +142,9 @@ impl Writer {
         account
     }
 
-    /// Refuses changes that cannot be logged, applied and checkpointed. Once committed, they would
-    /// block all later writes. `body_bytes` of the `logged_bytes` go into a detached body.
+    /// Refuses changes for which there is not enough space to log, apply and checkpoint them,
+    /// because once committed they would block all later writes. `body_bytes` of the `logged_bytes`
+    /// go into a detached body (a file outside the log).
     pub(super) fn check_space_for(
         &mut self,
         drafted: &Drafted,
@@ -142,7 +157,8 @@ impl Writer {
         }
         let write = needed + self.shared.bytes_in_flight() + MARGIN_BYTES;
         let floor = self.space.floor() + drafted.grown_bytes + MARGIN_BYTES;
-        // No record is much larger than the database.
+        // Skip the exact calculation if there is ample space. No undo record is much larger than
+        // the database.
         let plenty = write + floor + 2 * self.machine.database_bytes();
         let quick = self.quick_account();
         if quick.lacking(plenty) == 0 {
@@ -168,7 +184,8 @@ impl Writer {
             }
             (_, PastUse::Keep | PastUse::ForBackup) => (account.lacking(cost.total()), KEEPS_PAST),
             (RoomVerdict::Shorten(_) | RoomVerdict::Unrecorded, PastUse::MayShorten) => {
-                // The record gets its room once the entry is committed.
+                // Trim only for the write itself. Space for its undo record is freed once the entry
+                // is committed.
                 self.machine.undo_log().give_up(account.lacking(write));
                 match self.account(own).lacking(write) {
                     0 => return Ok(()),
@@ -184,7 +201,7 @@ impl Writer {
     }
 
     /// Frees space for a request that did not fit. Returns whether another attempt is worthwhile.
-    /// Its allowance opens the reserve only once.
+    /// The request's allowance to release the disk reserve is used up by the first call.
     pub(super) fn gain_space(&mut self, request: &mut WriterRequest) -> bool {
         let before = self.free_bytes();
         self.reclaim_now();
@@ -201,8 +218,11 @@ impl Writer {
         has_gained
     }
 
-    /// A draft that has filled the disk has not shown its size. So it runs again, and only counts
-    /// its journal and its changes. Returns whether room was made for that size.
+    /// Frees space for a request whose draft (the overlay in which it ran) filled the disk, so that
+    /// its size is unknown.
+    ///
+    /// The request runs again in a mode that only counts the bytes of its journal and its changes.
+    /// Returns whether enough space was then freed.
     fn make_room_for_draft(&mut self, request: &WriterRequest, allowance: Allowance) -> bool {
         let before = self.quick_account();
         let (counted, lacking) = counting_spills(|| self.draft(std::slice::from_ref(request)));
@@ -214,7 +234,9 @@ impl Writer {
                 let in_draft = if lacking > 0 { before.free.saturating_add(lacking) } else { 0 };
                 peak_bytes(&drafted, bytes, bytes).max(in_draft).saturating_add(MARGIN_BYTES)
             }
-            // Deleting is the last way out of a full disk. It needs over twice what is free.
+            // The request failed even so, and needs more than twice the free space. It may use the
+            // reserve, and deleting rows is the last way out of a full disk, so trim the undo log
+            // generously.
             Err(DraftError::Fault(Fault { kind: FaultKind::DiskFull, .. }))
                 if allowance == Allowance::Reserve =>
             {
@@ -226,7 +248,7 @@ impl Writer {
         before.lacking(write) > 0 && self.quick_account().lacking(write) == 0
     }
 
-    /// Tries to make `needed` bytes free for work that leaves no record.
+    /// Tries to free `needed` bytes for work that creates no undo record.
     pub(super) fn make_room(&mut self, needed: u64, past_use: PastUse) {
         let cost = DiskCost { write: needed, record: 0 };
         if past_use == PastUse::MayShorten {
@@ -235,13 +257,13 @@ impl Writer {
             }
             return;
         }
-        // A whole checkpoint holds up writes, so it must gain something.
+        // A whole checkpoint blocks writes, so make one only if it frees enough.
         let account = self.quick_account();
         if self.reclaimable_bytes() >= account.lacking(needed).min(account.free / 8) {
             self.reclaim_beside_archive();
         }
         if past_use == PastUse::ForBackup && self.free_bytes() < needed {
-            // The backup's own snapshot keeps the WAL.
+            // The WAL cannot be freed, because the backup's own snapshot pins it.
             let account = self.account(0);
             let scratch = account.scratch.saturating_sub(self.machine.wal_file_bytes());
             let past = self.machine.undo_log().bytes_before_large(SPARED_FROM_BACKUPS);
@@ -253,7 +275,8 @@ impl Writer {
         }
     }
 
-    /// Runs `apply`, and notes a change that the past has not kept, before its caller is answered.
+    /// Runs `apply`, then enforces the undo log's space limits. If the undo log could not keep a
+    /// change, publishes that before the change's caller gets its response.
     pub(super) fn watching_past<T>(&mut self, apply: impl FnOnce(&mut Self) -> T) -> T {
         let standing = self.machine.standing();
         let (before, had_pages) = (standing.changed, standing.chain.is_some());
@@ -264,7 +287,8 @@ impl Writer {
         if self.machine.standing().changed == before {
             return done;
         }
-        // What a start applies again has had its room.
+        // Skip the limits during the startup replay, because those entries were already given their
+        // space.
         if self.shared.has_applied_all() {
             self.keep_headroom();
             if !self.space.is_roomy() {
@@ -274,7 +298,7 @@ impl Writer {
         let oldest = self.machine.undo_log().oldest();
         if let Some(oldest) = oldest.filter(|oldest| had_pages && oldest.entry >= first) {
             let last = self.shared.writer.last_unkept.swap(oldest.entry, Ordering::AcqRel);
-            // A lasting error is logged once.
+            // Log a persistent error only once.
             if last < before.index.max(1) {
                 log::warn!("the local past could not keep a write, and now begins after {oldest}");
             }
@@ -282,14 +306,15 @@ impl Writer {
         done
     }
 
-    /// Takes the changes of the next entries. Returns how many of them can be applied together.
+    /// Ensures that there is space to apply the next entries, whose changes are `all`. Returns how
+    /// many of them can be applied together.
     pub(super) fn find_room(&mut self, mut all: Vec<impl BufRead + Seek>) -> Result<usize, Fault> {
         if !self.machine.undo_log().limits().is_on() {
             return Ok(all.len());
         }
         let mut sizes = Vec::with_capacity(all.len());
         for changes in &mut all {
-            // Applying them reports any damage.
+            // Ignore errors here, because applying the changes reports any damage.
             sizes.push(self.machine.step_sizes(&mut *changes).unwrap_or_default());
             changes.rewind().map_err(|error| Fault::unreadable(&error))?;
         }
@@ -310,7 +335,8 @@ impl Writer {
         self.quick_account().lacking(bytes + APPLY_MARGIN_BYTES) == 0
     }
 
-    /// Makes room for the next entry and its `record`. It is committed, so it cannot be refused.
+    /// Frees space for the next entry and its undo record of `record` bytes. The entry is
+    /// committed, so it cannot be refused.
     fn make_room_to_apply(&mut self, sizes: StepSizes, record: u64) -> Result<(), Fault> {
         let next = self.machine.applied().index + 1;
         // A checkpoint deletes the body before the main file grows.
@@ -321,7 +347,8 @@ impl Writer {
         }
         let account = self.clear_scratch(cost, 0, PastUse::MayShorten);
         let mut verdict = DiskAccount { scratch: 0, ..account }.judge(cost);
-        // An attempt at a larger entry would write its record to the full disk, and lose the past.
+        // A small entry is attempted even if it seems not to fit. An attempt at a large one would
+        // write its undo record to the full disk, and lose the whole undo log.
         let is_large = cost.total() > MARGIN_BYTES;
         if verdict == RoomVerdict::TooLarge && is_large && self.space.give_up_reserve() {
             verdict = self.quick_account().judge(cost);
@@ -340,8 +367,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Follows a write that has failed again although the account has room for it, as under a
-    /// quota. Only trying shows what it takes.
+    /// Deletes the oldest part of the undo log after a write has failed again although the measured
+    /// space was sufficient, as happens under a quota. Only retrying shows how much is needed.
     pub(super) fn give_up_oldest(&mut self) {
         match self.account(0) {
             DiskAccount { past: 0, .. } => self.machine.give_up_past(),
@@ -350,12 +377,14 @@ impl Writer {
         }
     }
 
-    /// Follows a write. Where the past would grow into the room that backups and reverts need, new
-    /// entries replace its oldest ordinary ones. It does not shrink if others take that room.
+    /// After a write, keeps the undo log from growing into the space that backups and reverts need:
+    /// new records then replace the oldest ordinary ones (all but the newest large changes). The
+    /// undo log does not shrink if something else takes that space.
     fn keep_headroom(&mut self) {
         let past = self.machine.undo_log();
         let ordinary = past.ordinary_bytes();
-        // If a start granted all, each short run would add to the past.
+        // Start one segment below the current size. Otherwise each short run of the node would add
+        // to the undo log.
         let at_start = || ordinary.saturating_sub(past.limits().segment_bytes());
         let mut granted = self.space.past_granted.unwrap_or_else(at_start).min(ordinary);
         if past.replaceable_bytes(granted) > 0 {
@@ -369,7 +398,7 @@ impl Writer {
         self.space.past_granted = Some(granted);
     }
 
-    /// Follows a write. The past gives back what it takes of the space for the log and the WAL.
+    /// After a write, trims the undo log if it has taken space that the log and the WAL need.
     fn keep_floor(&mut self) {
         let (floor, quick) = (self.space.floor(), self.quick_account());
         if quick.past > 0 && quick.lacking(floor) > self.reclaimable_bytes() {
@@ -379,13 +408,14 @@ impl Writer {
     }
 }
 
-/// What a change takes in the log, the WAL and the main file at once.
+/// Returns the peak space that a change occupies in the log, the WAL and the main file together.
 fn peak_bytes(drafted: &Drafted, logged_bytes: u64, body_bytes: u64) -> u64 {
     // A checkpoint deletes the body before the main file grows.
     drafted.room_needed + logged_bytes - body_bytes.min(drafted.grown_bytes)
 }
 
-/// The size of the temporary files and folders in the data directory, and beside the database.
+/// Returns the size of the temporary files and directories in the data directory and in its `db`
+/// subdirectory.
 fn temporary_bytes(folder: &Path) -> u64 {
     let bytes = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

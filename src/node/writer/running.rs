@@ -1,11 +1,14 @@
-//! Runs client requests on the leader before they are in the log.
+//! Runs client requests on the leader, and proposes their changes as log entries.
 //!
-//! Queued requests run as one batch in the draft, and their changes become one entry. Callers get
-//! their response once that entry is committed and applied. The next batch does not wait for that.
-//! A request that changes the schema or many rows gets an entry of its own.
+//! SQL runs only once, on the leader, in the *draft*: a copy-on-write overlay of the database that
+//! readers cannot see. Queued requests run there as one batch, and the changed pages become one
+//! entry. A request that changes the schema or many rows gets an entry of its own. Callers get
+//! their response once the entry is committed and applied, but the next batch does not wait for
+//! that, and runs on top of the same draft.
 //!
-//! A draft becomes outdated if another node leads or a database is loaded meanwhile. The leader then
-//! logs an empty entry in its place, and the requests run again once that is applied.
+//! The draft becomes outdated if another node leads or a database is loaded in the meantime. The
+//! leader then logs an empty entry in place of the changes, and the requests run again once that
+//! entry is applied.
 
 use std::io;
 use std::sync::Arc;
@@ -41,25 +44,27 @@ const REQUESTS_PER_ENTRY: usize = 512;
 /// Limit on entries in flight. New entries are built while earlier ones are synced.
 const ENTRIES_AHEAD_MAX: usize = 16;
 
-/// Waiting requests that justify another entry while one is in flight. Each entry costs a
-/// transaction on every node, so fewer requests are faster if they wait and share the next one.
+/// The number of waiting requests that justifies another entry while one is in flight. Each entry
+/// costs a transaction on every node, so fewer requests are served faster by waiting and sharing
+/// the next entry.
 const REQUESTS_AHEAD_MIN: usize = 24;
 
-/// Changes above this size go into a detached body. An entry is in memory several times, and the
-/// smallest follower must be able to apply it.
+/// Changes above this size go into a detached body (a file outside the log), because an entry is
+/// held in memory several times, and the follower with the least memory must be able to apply it.
 const CHANGES_IN_ENTRY_MAX: usize = 2 << 20;
 
-/// The same under the smallest memory budget.
+/// The same limit under the smallest memory budget.
 const CHANGES_IN_ENTRY_MIN: usize = 512 << 10;
 
-/// An entry takes no more requests once what it records of them exceeds this size.
+/// An entry accepts no more requests once their recorded SQL exceeds this size.
 const RECORDS_BYTES_MAX: usize = 1 << 20;
 
-/// Entries in flight under the smallest memory budget.
+/// The limit on entries in flight under the smallest memory budget.
 const ENTRIES_AHEAD_MIN: usize = 2;
 
-/// A larger draft gives its disk space to the WAL, and the next requests wait until it is applied.
-/// Entries of ordinary size stay below this even if the most are in flight.
+/// A draft above this size is evicted so that the WAL can use its disk space, and the next requests
+/// wait until its entries are applied. Entries of ordinary size stay below this even with the
+/// maximum number in flight.
 const DRAFT_BYTES_KEPT_MAX: u64 = 32 << 20;
 
 impl Writer {
@@ -106,7 +111,8 @@ impl Writer {
     }
 
     fn run_queued(&mut self) {
-        // Requests that did not fit into an entry need not wait for it, so they share its sync.
+        // Requests that did not fit into an entry start the next one immediately, so that both
+        // entries share a sync.
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
             let mut requests = self.next_requests();
@@ -124,6 +130,8 @@ impl Writer {
         }
     }
 
+    /// Whether the next queued requests should run now. `is_cut_short` means that they were left
+    /// over from the previous entry.
     fn can_run(&mut self, is_cut_short: bool) -> bool {
         if !self.shared.consensus.is_leading() || self.delays_writes() {
             return false;
@@ -135,13 +143,15 @@ impl Writer {
         let saver = self.saver();
         let (waiting, first) =
             (saver.requests.len(), saver.requests.front().and_then(WriterRequest::session_request));
-        // The client of a new transaction thinks while the last entry is synced.
+        // Begin a new transaction immediately, so that its client's round trips overlap with the
+        // sync of the last entry.
         let is_urgent = is_cut_short || first.is_some_and(SessionRequest::opens);
         let has_read = first.is_some_and(|session_request| session_request.read_at.is_some());
         let is_of_locks = saver.requests.front().is_some_and(|it| it.options.is_lock_request);
         drop(saver);
         if has_read || is_of_locks {
-            // Both depend on the database as it is committed, so nothing may be in flight.
+            // A transaction that has read and a lock request both depend on the committed database,
+            // so no entry may be in flight.
             self.drop_draft_if_orphaned();
             return self.is_idle() && self.is_free();
         }
@@ -149,7 +159,7 @@ impl Writer {
         waiting >= waiting_min && self.is_free()
     }
 
-    /// Whether no entry made here is in flight.
+    /// Whether no entry that this writer proposed is in flight.
     pub(super) fn is_idle(&self) -> bool {
         Arc::strong_count(&self.under_way) == 1
     }
@@ -196,6 +206,8 @@ impl Writer {
         saver.requests.drain(..count.max(1)).collect()
     }
 
+    /// Proposes the queued requests as SQL without running them, for a cluster that does not
+    /// replicate pages yet.
     fn log_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
         for proposal in requests.into_iter().filter_map(|it| legacy::sql_entry(it, &self.shared)) {
@@ -203,7 +215,8 @@ impl Writer {
         }
     }
 
-    /// Runs requests and proposes their entry. Returns whether some did not fit into it.
+    /// Runs requests and proposes their entry. Returns whether some of them did not fit into it and
+    /// were queued again.
     pub(super) fn run_together(&mut self, mut requests: Vec<WriterRequest>) -> bool {
         self.refuse_expired_tickets(&mut requests);
         if requests.is_empty() {
@@ -259,7 +272,8 @@ impl Writer {
         is_cut_short
     }
 
-    /// Drops the draft in which the requests have run. Those that are not killed run again.
+    /// Drops the draft in which the requests ran. Killed requests fail, and the others are queued
+    /// again.
     fn roll_back_killed(&mut self, mut requests: Vec<WriterRequest>) {
         self.machine.drop_draft();
         for killed in requests.extract_if(.., |request| request.is_killed()) {
@@ -268,10 +282,11 @@ impl Writer {
         self.put_back(requests);
     }
 
-    /// Proposes an entry for each part of a draft.
+    /// Proposes an entry for each of the one or two parts of a draft.
     fn propose_parts(&mut self, mut requests: Vec<WriterRequest>, mut parts: Vec<Drafted>) {
         let Some(drafted) = parts.pop() else { return };
-        // Only one entry at a time can wait for its body, so the first holds its changes itself.
+        // Only one entry at a time can wait for its detached body, so the first part stores its
+        // changes inline.
         let before =
             parts.pop().map(|before| before.all_changes().map(|changes| (before, changes)));
         let (before, location) = match (before.transpose(), self.store_changes(&drafted)) {
@@ -294,7 +309,8 @@ impl Writer {
         match location {
             ChangesLocation::Inline(_) => self.propose(made, None),
             ChangesLocation::InBody(staged) => {
-                // On a slow link, the transfer holds up writes for long.
+                // Make the requests killable again, because on a slow link the transfer blocks
+                // other writes for a long time.
                 made.ran.iter().for_each(|ran| ran.request.cancel_commit(WorkPhase::Writing));
                 self.detaching = Some(DetachedUpload::start(made, staged, &os::lock(&self.saver)));
             }
@@ -313,7 +329,8 @@ impl Writer {
         }
         let body_bytes = if bytes > changes_in_entry_max() { bytes } else { 0 };
         let logged_bytes = bytes + before.first().map_or(Ok(0), bytes_of)?;
-        // A rollback leaves its rows in free pages, and those are not worth a moment.
+        // A rolled-back statement leaves its rows in free pages, which are not worth trimming the
+        // undo log for.
         let last = drafted.applied.last().and_then(|applied| applied.outcomes.last());
         let has_failed = last.is_some_and(|it| matches!(it.result, StatementResult::Failed(_)));
         let keeps = (has_failed && bytes > MARGIN_BYTES)
@@ -331,7 +348,8 @@ impl Writer {
         drafted.all_changes().map(ChangesLocation::Inline)
     }
 
-    /// The work of [`Self::draft`], which must check afterwards whether it was interrupted.
+    /// The implementation of [`Self::draft`], which must check afterwards whether the requests were
+    /// interrupted.
     pub(super) fn run_in_draft(
         &mut self,
         requests: &[WriterRequest],
@@ -373,10 +391,11 @@ impl Writer {
         Ok((parts, count))
     }
 
-    /// Proposes an entry.
+    /// Proposes a prepared entry. `staged` is its detached body, if it has one.
     pub(super) fn propose(&mut self, made: PreparedEntry, staged: Option<Arc<StagedBody>>) {
         let PreparedEntry { mut command, body, ran } = made;
-        // Nobody has seen these changes yet, so the state of an earlier time must not have them.
+        // Use the current time, because no reader has seen these changes yet, and so the historical
+        // state at an earlier time must not include them.
         command.stamp.unix_milliseconds = self.shared.next_stamp(&mut self.seed).unix_milliseconds;
         for ExecutedRequest { request, .. } in &ran {
             self.shared.remove_in_flight(request.bytes);
@@ -393,13 +412,14 @@ impl Writer {
             _memory,
         });
         let allowance = Allowance::Reserve;
-        // If the entry is refused, its file must not be deleted under the consensus lock.
+        // Keep a reference, so that a refused entry's file is not deleted under the consensus lock.
         let _kept = staged.as_ref().map(Arc::clone);
         let proposal = Proposal { command, body, reply, staged, allowance };
         self.consensus.propose(proposal);
     }
 
-    /// Proposes or fails an entry whose transfer has ended. Returns true while one still runs.
+    /// Proposes or fails the entry whose detached body was being sent, if that transfer has ended.
+    /// Returns true while it is still running.
     fn is_detaching(&mut self) -> bool {
         let Some(mut detaching) = self.detaching.take() else { return false };
         let is_held = detaching.is_held(&self.saver());
@@ -414,7 +434,8 @@ impl Writer {
         match is_held {
             Ok(false) => self.detaching = Some(detaching),
             Ok(true) => self.propose(detaching.made, Some(detaching.staged)),
-            // Small writes may have shared the entry of the one that does not fit.
+            // Small writes may have shared the entry with the write that does not fit, so retry
+            // them one by one.
             Err(ProposeError::NoRoom(_)) if detaching.made.ran.len() > 1 => {
                 self.machine.drop_draft();
                 self.one_by_one = detaching.made.ran.len();
@@ -440,6 +461,7 @@ impl Writer {
         self.put_back(requests);
     }
 
+    /// Puts requests back at the front of their queues, in their original order.
     pub(super) fn put_back(&mut self, requests: Vec<WriterRequest>) {
         let mut saver = self.saver();
         for request in requests.into_iter().rev() {
@@ -448,8 +470,9 @@ impl Writer {
         }
     }
 
-    /// Fails the first request and queues the others, which may still succeed. A request that found
-    /// the disk full is queued too if space could be freed, unless its transaction is gone.
+    /// Fails the first request and requeues the others, which may still succeed. If the disk was
+    /// full and space could be freed, the first request is requeued too, unless it belonged to an
+    /// open transaction.
     pub(super) fn refuse_first(&mut self, mut requests: Vec<WriterRequest>, fault: &Fault) {
         self.put_back(requests.split_off(requests.len().min(1)));
         let Some(mut request) = requests.pop() else { return };
@@ -469,7 +492,7 @@ impl Writer {
     }
 }
 
-/// How many requests the entries hold.
+/// Returns how many requests the parts contain.
 fn logged(parts: &[Drafted]) -> usize {
     parts.iter().map(|part| part.applied.len()).sum()
 }

@@ -1,8 +1,13 @@
-//! Receives the writer's orders and saves entries and votes to the log.
+//! Receives the writer thread's messages, and saves entries and votes to the Raft log.
 //!
-//! A statement may take minutes, and votes, appends and acknowledgements must not wait for it. So
-//! SQLite calls back here between instructions (`db::meanwhile`), on the writer thread, to write
-//! the log. Orders that need the database wait until the statement ends, except for pins.
+//! `LogSaver` sorts the incoming messages into queues, and combines all queued appends into one
+//! write and one sync. If an append fails for lack of disk space, the Raft core is notified, and
+//! the appends that it issued before it knew of the failure are dropped too.
+//!
+//! A statement may take minutes, and votes, appends and acknowledgements must not wait for it.
+//! SQLite therefore calls back into this module between instructions (`db::meanwhile`), on the
+//! writer thread, to write the log. Messages that need the database wait until the statement ends,
+//! except for requests to pin a snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +29,8 @@ use crate::stats::{self, Stat};
 use crate::storage::{Entry, Log, LogError, Options, pacing};
 use crate::{memory, os};
 
-/// Orders taken at one go; the consensus thread already gathers proposals into few of them.
+/// Limit on the messages received at a time. The consensus thread already combines proposals into
+/// few messages.
 const ORDERS_PER_TURN: usize = 64;
 
 /// Bytes of entries read from the log at a time.
@@ -34,8 +40,8 @@ const REPLAY_BYTES: usize = 4 << 20;
 /// longer one would delay elections.
 const SAVE_MEANWHILE_AFTER: Duration = Duration::from_millis(50);
 
-/// How far the log is zero-filled on a slow device. Batches are larger there, and a sync that makes
-/// the file longer takes twice the time.
+/// How far ahead the log is zero-filled on a slow device. Batches are larger on such a device, and
+/// a sync that extends the file takes twice as long.
 const SLOW_AHEAD_BYTES: u64 = 512 << 10;
 
 /// Owns the log and the writer's queues.
@@ -43,7 +49,7 @@ pub(super) struct LogSaver {
     pub(super) log: Log,
     /// Saved entries that are not applied yet.
     pub(super) pending: UnappliedEntries,
-    /// Everything up to here may be applied.
+    /// All entries up to this index may be applied.
     pub(super) commit: Index,
     pub(super) bodies: EntryBodies,
     /// Bytes appended since free space was last measured.
@@ -51,22 +57,23 @@ pub(super) struct LogSaver {
     pub(super) orders: Receiver<WriterOrder>,
     spin: os::SpinWait,
     unsaved: VecDeque<AppendBatch>,
-    /// Orders that need the database.
+    /// Messages that need the database.
     pub(super) database_orders: VecDeque<WriterOrder>,
     /// Client requests waiting to run.
     pub(super) requests: VecDeque<WriterRequest>,
-    /// The calls of transactions that have begun. They pass the others.
+    /// Calls that continue an open transaction. They run before `requests`.
     pub(super) continuing: VecDeque<WriterRequest>,
     /// A request arrived since the writer last tried to run them, for example during a checkpoint.
     pub(super) has_new_requests: bool,
-    /// Count of failed appends. Appends that the core issued before it knew of one are refused.
+    /// The number of failed appends. Appends that the core issued before it knew of a failure are
+    /// refused.
     failures: u64,
-    /// The append that follows a database being installed, with its bodies. It must not be refused,
-    /// or the core and the disk would disagree about the log.
+    /// The append that follows a snapshot that is being installed, with its claimed bodies. It must
+    /// not be refused, or the core and the disk would disagree about the log.
     installed: Option<(AppendBatch, Vec<(Index, String)>)>,
     /// When `save` last ran.
     saved_at: Instant,
-    /// No more orders will arrive.
+    /// No more messages will arrive.
     is_over: bool,
     pub(super) shortage: DiskShortage,
     /// The size of the leader's entries that were refused, until there is space for them.
@@ -76,12 +83,12 @@ pub(super) struct LogSaver {
     pub(super) shared: Arc<SharedState>,
 }
 
-/// Disk space failures that the writer has not dealt with.
+/// Disk space failures that the writer has not handled yet.
 #[derive(Debug, Default)]
 pub(super) struct DiskShortage {
     /// The error from a log write that hit a full disk.
     pub(super) is_full: Option<LogError>,
-    /// The bytes of that write, unless it had only strong reads.
+    /// The size of that write, unless it contained only strong reads.
     pub(super) unsaved_bytes: Option<u64>,
     /// A leader's entries were refused because space is low.
     pub(super) has_refused: bool,
@@ -90,13 +97,14 @@ pub(super) struct DiskShortage {
 /// The content of one log write.
 #[derive(Default)]
 struct LogWrite {
+    /// The number of the last `Ready` in this write. 0 if there is nothing to save.
     number: u64,
     /// The commit index once the batch is durable.
     commit: Index,
     /// The last index that stays intact if the write fails.
     common: Index,
     entries: Vec<NewEntry>,
-    /// The bodies claimed for `entries`.
+    /// The detached bodies (large payloads outside the log) that were claimed for `entries`.
     bodies: Vec<(Index, String)>,
     /// A leader's database was installed just before this batch.
     follows_install: bool,
@@ -145,9 +153,10 @@ impl LogSaver {
         self.has_taken_work() || !self.orders.is_empty()
     }
 
-    /// Waits for an order, and takes those that have queued up behind it.
+    /// Waits up to `wait_max` for a message, then receives any others that are queued.
     pub(super) fn await_orders(&mut self, wait_max: Duration) {
-        // Even without a wait, the channel would yield the processor.
+        // Skip the call if there is no time to wait, because even then the channel would yield the
+        // processor.
         if !self.has_taken_work() && !self.is_over && !wait_max.is_zero() {
             match self.spin.receive(&self.orders, self.until_overdue().min(wait_max)) {
                 Ok(order) => self.enqueue(order),
@@ -158,7 +167,7 @@ impl LogSaver {
         self.take_orders();
     }
 
-    /// Takes queued orders without blocking.
+    /// Receives queued messages without blocking.
     pub(super) fn take_orders(&mut self) {
         for _ in 0..ORDERS_PER_TURN {
             if self.is_over {
@@ -185,7 +194,7 @@ impl LogSaver {
         if request.continues() { &mut self.continuing } else { &mut self.requests }
     }
 
-    /// Whether all orders are done and no more will arrive.
+    /// Whether all messages are handled and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
         self.is_over && self.unsaved.is_empty() && self.database_orders.is_empty()
     }
@@ -200,7 +209,8 @@ impl LogSaver {
     }
 
     /// Saves the queued appends with one write and one sync. Stops at an append that installs a
-    /// database, and returns that database if `can_install`.
+    /// snapshot. If `can_install`, returns that snapshot, and the caller must install it and call
+    /// this again.
     pub(super) fn save(&mut self, can_install: bool) -> Option<LeaderSnapshot> {
         let mut batch = self.begin();
         if let Some((append, bodies)) = self.installed.take() {
@@ -214,7 +224,7 @@ impl LogSaver {
                     self.unsaved.push_front(append);
                     break;
                 }
-                // If this write fails, the database is sent again.
+                // If this write fails, the leader sends the snapshot again.
                 self.finish(batch);
                 batch = self.begin();
             }
@@ -388,7 +398,7 @@ impl LogSaver {
         }
     }
 
-    /// Lets the leader send the refused entries again, if they fit now.
+    /// Lets the leader resend the refused entries, if there is now space for them.
     pub(super) fn ask_again_if_room(&mut self) {
         if self.refused_bytes.is_some_and(|bytes| !self.lacks_space_for(bytes)) {
             self.refused_bytes = None;
@@ -403,8 +413,9 @@ impl LogSaver {
             .lacks_space_to_follow(bytes + self.unseen_bytes)
     }
 
-    /// Claims the entries' bodies, so that their uploaders can release them. Returns `None` if one
-    /// is missing. The append must then be refused: a node that holds an entry must hold its body.
+    /// Acquires references to the entries' detached bodies, so that their uploaders can release
+    /// them. Returns `None` if a body is missing. The append must then be refused, because a node
+    /// that has an entry must also have its body.
     fn claim_bodies(&self, append: &AppendBatch) -> Option<Vec<(Index, String)>> {
         let mut claimed: Vec<(Index, String)> = Vec::new();
         for Entry { id, kind, body } in append.entries.iter().map(|new| &new.entry) {
@@ -447,8 +458,9 @@ impl LogSaver {
     }
 }
 
-/// The size of a leader's commands, which low space refuses. This node's own entries were already
-/// admitted. Votes, locks, settings and other entries are small and essential.
+/// Returns the size of the writes received from a leader, which are refused when disk space is low,
+/// or `None` if there are none. This node's own entries were already admitted, and votes, locks,
+/// settings and other entries are small and essential.
 fn foreign_bytes(append: &AppendBatch) -> Option<u64> {
     let foreign = append.entries.iter().filter(|new| !new.is_own);
     let commands = foreign.filter_map(|new| new.entry.command());
@@ -461,7 +473,8 @@ fn is_read(new: &NewEntry) -> bool {
     matches!(command.map(Command::decode), Some(Ok(Command { work: Work::Read, .. })))
 }
 
-/// After a failure of the log, only a restart can tell what the disk holds.
+/// Exits the process on an error from the log, because only a restart can determine what the disk
+/// holds.
 pub(super) fn or_die<T>(result: Result<T, impl ToString>) -> T {
     result.unwrap_or_else(|error| os::die_of_disk(&error.to_string()))
 }

@@ -1,10 +1,12 @@
-//! Gives disk space back after the database has become smaller, as by a VACUUM.
+//! Returns disk space to the file system after the database has become smaller, for example through
+//! a VACUUM.
 //!
-//! Only a complete checkpoint truncates the main file. The WAL and the log shrink after it. None of
-//! this waits for a pause, because a logger may never make one.
+//! Only a complete checkpoint truncates the main file, and the WAL and the Raft log are shrunk
+//! after it. None of this waits for a pause in writes, because an application such as a data logger
+//! may never pause.
 //!
-//! The checkpoint comes 2 seconds after the database has shrunk. That happens up to 8 times in a
-//! row, and then once in 2 minutes.
+//! The checkpoint starts 2 seconds after the database has shrunk. To limit flash wear, this happens
+//! at most 8 times in a row, and then once every 2 minutes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,17 +18,19 @@ use crate::db::state_machine::StateMachine;
 use crate::os;
 use crate::storage::Entry;
 
-/// Less is not worth a checkpoint. With `auto_vacuum`, most deletes free a few pages.
+/// Freeing less than this is not worth a checkpoint. With `auto_vacuum`, most deletes free a few
+/// pages.
 const FREED_BYTES_MIN: u64 = 64 << 10;
 
-/// How often freed space may cause a checkpoint in the long term.
+/// The long-term interval between checkpoints that are caused by freed space.
 const CHECKPOINT_EVERY: Duration = Duration::from_mins(2);
 
-/// A client that has freed less is not told of the local past.
+/// A client whose write frees at least this much is notified that the undo log still occupies the
+/// space.
 const TOLD_BYTES_MIN: u64 = 1 << 20;
 
 impl Writer {
-    /// Follows `entries` that were applied to a database of `before` bytes.
+    /// Records the change in size after `entries` were applied to a database of `before` bytes.
     pub(super) fn note_size<'e>(
         &mut self,
         before: u64,
@@ -52,7 +56,7 @@ impl Writer {
         }
     }
 
-    /// Takes the next step towards files that fit the database.
+    /// Takes the next step in shrinking the files: first a checkpoint, then the WAL and the log.
     pub(super) fn shrink_if_freed(&mut self) {
         if self.freed.bytes < FREED_BYTES_MIN || self.machine.is_writing_back() {
             return;
@@ -69,7 +73,8 @@ impl Writer {
             && self.freed.checkpoints.take(os::now(), CHECKPOINT_EVERY)
         {
             self.freed.tried_at = Some(os::now());
-            // What members lack is judged when it has ended.
+            // Keep the whole log for now. `shrink_wal_and_log` decides later which entries the
+            // members still need.
             self.begin_checkpoint(u64::MAX);
         }
     }
@@ -83,7 +88,8 @@ impl Writer {
         if self.machine.wal_file_bytes() <= SMALL_BYTES {
             self.freed.bytes = 0;
         } else {
-            // A read or a later flush still uses the WAL. Without a further entry, the pause frees it.
+            // A read or a later flush still uses the WAL. Try again after the next entry. If there
+            // is none, `shrink_if_idle` frees the WAL.
             self.freed.index = applied + 1;
         }
     }

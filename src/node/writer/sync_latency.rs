@@ -1,18 +1,20 @@
-//! Tracks how long recent syncs took.
+//! Tracks how long recent syncs of the Raft log took.
 //!
-//! An SD card can go from milliseconds to seconds per sync without warning. Election timeouts and
-//! stall detection must allow for that.
+//! An SD card can go from milliseconds to seconds per sync without warning. The writer thread
+//! publishes these figures so that election timeouts and the detection of a hanging disk can allow
+//! for that.
 
 use std::time::{Duration, Instant};
 
-/// Half-life of a slow sync's weight. A card's garbage collection makes slow syncs recur.
+/// The half-life of a slow sync's weight. It is long because an SD card's garbage collection makes
+/// slow syncs recur.
 const HALF_LIFE: Duration = Duration::from_mins(1);
 
 /// A decaying maximum of sync durations.
 #[derive(Debug, Default)]
 pub(super) struct SyncLatency {
     pub(super) longest: Duration,
-    /// The shorter of the last two syncs. One stall does not raise it.
+    /// The shorter of the last two syncs, so that a single stall does not raise it.
     pub(super) usual: Duration,
     last: Duration,
     /// When `longest` was last set or halved.

@@ -1,7 +1,12 @@
-//! Serves the transaction that is open in the draft, and takes it away when it must end.
+//! Runs a session's open write transaction on the leader, and rolls it back when it must end.
 //!
-//! The draft alone knows whether a transaction is open. Whatever drops the draft, such as a restore
-//! or another leader's entry, so rolls the transaction back.
+//! The transaction lives in the draft, the copy-on-write overlay in which the leader runs SQL. It
+//! holds the write lease, so other writes wait while the writer thread serves its calls and
+//! continues with the log and checkpoints. It is rolled back if it exceeds a time limit, is killed,
+//! or loses its session or the leadership.
+//!
+//! Only the draft knows whether a transaction is open. Anything that drops the draft, such as a
+//! restore or another leader's entry, therefore rolls the transaction back.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,7 +25,7 @@ use crate::os;
 use crate::raft::Term;
 use crate::util::injected_bug::{InjectedBug, planted};
 
-/// The waiting writes that `/status` names.
+/// Limit on the waiting writes that `/status` lists.
 const WAITERS_SHOWN: usize = 16;
 
 const DROPPED: &str = "the database was restored, the leader has changed, or the disk was full";
@@ -28,18 +33,19 @@ const DROPPED: &str = "the database was restored, the leader has changed, or the
 const STALE: &str = "database is locked: another write has committed since this transaction began \
                      to read; roll back and run it again, or use BEGIN IMMEDIATE";
 
-/// How often the writer looks at an open transaction while somebody waits.
+/// How often the writer checks an open transaction while a request is waiting for it.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// The transaction that has the right to write.
+/// The transaction that holds the write lease.
 pub(super) struct OpenTransaction {
     token: Weak<TransactionToken>,
     work: CurrentWork,
     term: Term,
     lease: WriteLease,
-    /// Its first call. That has read entries in flight, so its answer waits until they are applied.
+    /// The transaction's first call, while its response is withheld. The call may have read changes
+    /// from entries in flight, so the response waits until they are applied.
     unanswered: Option<WriterRequest>,
-    /// The number of waiting writes in the shared state.
+    /// The number of waiting writes, as last published in the shared state.
     shown: usize,
 }
 
@@ -50,13 +56,14 @@ impl OpenTransaction {
 }
 
 impl Writer {
-    /// Runs the calls of the open transaction. Returns whether one is still open.
+    /// Runs the queued calls of the open transaction. Returns whether a transaction is still open.
     pub(super) fn serve_transaction(&mut self) -> bool {
         loop {
             self.watch_transaction();
             let next = self.saver().continuing.pop_front();
             let Some(request) = next else {
-                // No write has begun behind an open transaction, so a read need not wait for it.
+                // No write can have begun while a transaction is open, so strong reads need not
+                // wait in the queue.
                 if self.transaction.is_some() {
                     self.saver().drop_old_barriers();
                 }
@@ -79,7 +86,8 @@ impl Writer {
         self.machine.is_caught_up() || planted(InjectedBug::ShowsUncommitted)
     }
 
-    /// Deals with a call that has run and is in no entry.
+    /// Handles a session's call that has run but produced no entry, because its transaction is
+    /// still open. The first such call acquires the write lease.
     pub(super) fn note_unlogged(&mut self, request: WriterRequest) {
         let session_request =
             request.session_request().expect("only a session's call stays out of the entry");
@@ -107,7 +115,8 @@ impl Writer {
         self.transaction = Some(open);
     }
 
-    /// Answers, ends or forgets the transaction as its state asks.
+    /// Checks the open transaction: sends a withheld response that is now safe, and rolls back or
+    /// forgets a transaction that cannot continue.
     pub(super) fn watch_transaction(&mut self) {
         let Some(mut open) = self.transaction.take() else { return };
         self.drop_draft_if_orphaned();
@@ -135,7 +144,7 @@ impl Writer {
             }
         }
         if let Some(request) = open.unanswered {
-            // Its client has seen nothing, so it can simply run again.
+            // The client has not received a response yet, so its call can simply run again.
             self.put_back(vec![request]);
         } else if let Some(token) = token
             && loss.code != LOST
@@ -145,7 +154,8 @@ impl Writer {
         }
     }
 
-    /// Returns the loss of a transaction that has exceeded a limit.
+    /// Sends any withheld response that is now safe, and publishes the waiting writes. Returns an
+    /// error for the client if the transaction has exceeded a time limit.
     fn time(&self, open: &mut OpenTransaction) -> Option<StepError> {
         let now = os::now();
         if open.unanswered.is_some()
@@ -178,22 +188,22 @@ impl Writer {
         Some(lost("TRANSACTION_TIMEOUT", &overrun.to_string()))
     }
 
-    /// Drops a draft that builds on an entry which the log has refused.
+    /// Drops a draft that builds on an entry that was refused and will never be applied.
     pub(super) fn drop_draft_if_orphaned(&mut self) {
         if self.is_idle() && self.detaching.is_none() && !self.machine.is_caught_up() {
             self.machine.drop_draft();
         }
     }
 
-    /// Whether somebody waits for what becomes of the open transaction.
+    /// Whether any request is waiting for the open transaction, or belongs to it.
     pub(super) fn is_transaction_awaited(&self) -> bool {
         self.transaction.as_ref().is_some_and(|open| {
             open.shown > 0 || open.unanswered.is_some() || !self.saver().continuing.is_empty()
         })
     }
 
-    /// Fails the first write of a transaction whose snapshot is outdated. Returns it if it may run.
-    /// No entry may be in flight.
+    /// Fails the first write of a transaction whose snapshot is outdated, and returns `None`.
+    /// Otherwise returns the request, which may run. No entry may be in flight.
     pub(super) fn refuse_if_stale(&mut self, request: WriterRequest) -> Option<WriterRequest> {
         let changed = self.machine.standing().changed;
         let is_stale = |it: &&SessionRequest| {

@@ -1,4 +1,5 @@
-//! Reused addresses, cloned directories and empty disks cost no member and make no second cluster.
+//! Tests that reused addresses, cloned data directories and wiped disks neither remove a member nor
+//! create a second cluster.
 
 use super::*;
 use crate::node::joining::clones;
@@ -14,7 +15,7 @@ impl World {
         self.put(FakeNode { join_state: JoinState::new(own, identity), is_up: true, ..old });
     }
 
-    /// Sends the join of `question` to the leader.
+    /// Sends `question` to the leader as a `join` call.
     fn ask_leader(&self, question: &Value) -> Result<Value, JoinError> {
         let at = self.at("a");
         at.call(&at.1.join_state.own().raft_address, "join", question)
@@ -128,8 +129,8 @@ fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
     assert_eq!(world.sizes(), [3]);
 }
 
-/// Node `a` leads throughout. The others reboot, draw addresses from a small pool, lose their disks
-/// and are copied.
+/// Node `a` leads throughout. The others reboot, get random addresses from a small pool, lose their
+/// disks and are cloned.
 #[test]
 fn random_mishaps_cost_no_member() {
     let (mut reused, mut copies, mut wiped) = (0, 0, 0);

@@ -1,4 +1,5 @@
-//! Discovery makes one cluster, whatever the service lists, loses or keeps too long.
+//! Tests that discovery forms exactly one cluster, even if the service lists extra nodes, loses
+//! data or returns stale data.
 
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use crate::node::joining::discovery::{self, KeyCreationDelay};
 #[derive(Default)]
 struct FakeRegister {
     content: Mutex<Option<(u64, Vec<u8>)>>,
-    /// The next read finds nothing, as if it had come just before the last write.
+    /// If set, the next read finds nothing, as if it had happened just before the last write.
     is_early: Mutex<bool>,
     loses_responses: bool,
 }
@@ -34,7 +35,7 @@ impl Register for FakeRegister {
 }
 
 impl World {
-    /// Makes an attempt as a node that has waited long enough.
+    /// Makes one attempt to join, as a node that has waited long enough to create the key.
     fn join_by_key(&self, id: &str, key: &FakeRegister) -> Result<(), JoinError> {
         let mut delay = KeyCreationDelay(Some(Instant::now()));
         self.joining(id, &settings(&[], 0), |joining| joining.join_by_key(key, &mut delay))
@@ -55,6 +56,7 @@ impl World {
         )
     }
 
+    /// Returns the number of members in each cluster.
     pub(super) fn sizes(&self) -> Vec<usize> {
         lock(&self.clusters).iter().map(|cluster| cluster.members.len()).collect()
     }

@@ -1,4 +1,4 @@
-//! What a node of the test world knows, and how it calls the others.
+//! Implements `JoinHost` and `PeerCaller` for the fake nodes in the tests of joining.
 
 use super::*;
 
@@ -8,7 +8,7 @@ impl JoinHost for FakeHost<'_> {
         let of_own = |one: &&Membership| Some(&one.cluster) == own.as_ref();
         let clusters = lock(&self.0.clusters).clone();
         let found = clusters.iter().find(of_own).cloned().unwrap_or_default();
-        // The founder has the membership at once. The others get it by replication.
+        // The founder has the membership immediately. The others get it by replication.
         let founder = found.members.values().find(|one| one.incarnation == found.cluster);
         let is_founder = founder.is_some_and(|founder| *founder == *self.1.join_state.own());
         if is_founder || self.0.is_live(&found) { found } else { Membership::default() }
@@ -86,7 +86,8 @@ impl JoinHost for FakeHost<'_> {
         }
     }
 
-    /// Every other cluster that lists this node's id and address calls it.
+    /// Assumes that any other cluster that lists this node's id and address has already called it
+    /// as its member.
     fn wiped_member_error(&self) -> Option<String> {
         let own = self.1.join_state.own();
         let lists = |cluster: &Membership| {

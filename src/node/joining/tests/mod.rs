@@ -42,14 +42,14 @@ struct FakeNode {
 struct World {
     nodes: Mutex<Vec<Arc<FakeNode>>>,
     clusters: Mutex<Vec<Membership>>,
-    /// The cluster that each incarnation was first bound to.
+    /// The cluster that each incarnation (data directory) was first bound to.
     bound: Mutex<BTreeMap<String, String>>,
     /// Random generator state. If not 0, other nodes act between one node's calls.
     chance: Mutex<u64>,
     is_discovered: bool,
     /// The last index in the log at each address.
     logs: Mutex<BTreeMap<String, Index>>,
-    /// What the leader knows that each member has confirmed.
+    /// The last index that each member has confirmed to the leader.
     confirmed: Mutex<BTreeMap<String, Index>>,
     /// The clusters that were never written to.
     unwritten: Mutex<BTreeSet<String>>,
@@ -79,7 +79,7 @@ impl World {
         world
     }
 
-    /// Starts a node with an empty directory, in place of one of that name.
+    /// Starts a node with an empty directory, replacing any node with the same id.
     fn start(&self, id: &str) {
         let directory = tempfile::tempdir().unwrap();
         let identity = IdentityFile::create(directory.path(), id.to_owned(), None).unwrap();
@@ -116,6 +116,7 @@ impl World {
         )
     }
 
+    /// Returns a pseudo-random number less than `below`.
     fn draw(&self, below: u64) -> usize {
         let mut state = lock(&self.chance);
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -147,6 +148,7 @@ impl World {
         )
     }
 
+    /// Lets the node join or bootstrap, and then check its membership record once.
     fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), FatalJoinError> {
         self.joining(id, settings, |one| {
             one.join_or_bootstrap().map(|()| one.check_record(&mut MembershipWatch::default()))
@@ -180,7 +182,7 @@ impl World {
     }
 }
 
-/// An `io::Error` has no equality, so the sentences are compared.
+/// Compares the messages, because `io::Error` does not implement `PartialEq`.
 impl PartialEq for JoinError {
     fn eq(&self, other: &Self) -> bool {
         self.to_string() == other.to_string()
@@ -251,7 +253,7 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     world.start("c");
     assert_eq!(world.round("a", 3), RoundOutcome::Done);
     assert_eq!(lock(&world.clusters).len(), 1);
-    // Now b is bound for good.
+    // Now b is bound permanently.
     world.start("aa");
     let other = json!({
         "member": world.at("aa").1.join_state.own(),
@@ -366,7 +368,8 @@ fn one_founder_too_many_joins_the_cluster_of_the_other() {
     world.joined("e", &settings(&["b:2"], 0)).unwrap();
 }
 
-/// Returns the seeds of a simulation. `SIMULATE_JOINING` asks for more than `usual`.
+/// Returns the seeds of a simulation. The environment variable `SIMULATE_JOINING` overrides their
+/// `usual` number.
 fn seeds(usual: u64) -> std::ops::RangeInclusive<u64> {
     1..=std::env::var("SIMULATE_JOINING").map_or(usual, |text| text.parse().expect("a number"))
 }

@@ -1,9 +1,10 @@
-//! Founding goes on after failed attempts, and removed nodes stay out and block nobody.
+//! Tests that founding a cluster continues after failed attempts, and that removed nodes stay out
+//! and do not block other nodes.
 
 use super::*;
 use crate::node::joining::discovery::{Discovery, List};
 
-/// A network in which a test decides what becomes of each call.
+/// A caller whose closure decides the outcome of each call.
 struct ScriptedCaller<F>(F);
 
 impl<F: Sync + Fn(&str, &str, &Value) -> Result<Value, JoinError>> PeerCaller

@@ -1,4 +1,4 @@
-//! Clusters of one become one cluster, and the data decides which.
+//! Tests that single-node clusters merge into the cluster of the node that has data.
 
 use super::*;
 use crate::node::joining::permissions::{Reach, reach};
@@ -21,7 +21,7 @@ impl World {
     }
 }
 
-/// The nodes get their flags in a random order, and each may be off at any time.
+/// The nodes get their clustering flags in a random order, and each may be down at any time.
 #[test]
 fn empty_nodes_join_the_one_with_data_in_every_order() {
     let ids = ["a", "b", "c"];
@@ -40,7 +40,7 @@ fn empty_nodes_join_the_one_with_data_in_every_order() {
             }
             world.restart(id, is_up);
             if is_up {
-                // It gives up after one round, and goes on at its next start.
+                // The node gives up after one round, and continues at its next start.
                 drop(world.joined(id, &settings(&ALL, 3)));
             }
         }
