@@ -1,10 +1,19 @@
-//! The differences between two files, as a list or as one transaction of SQL.
+//! Finds the differences between two database files, and writes them as one SQL transaction that
+//! turns the first file (`old`) into the second (`new`).
 //!
-//! The order is: drop what goes; create tables and change rows; create indexes, views and triggers;
-//! rebuild full-text indexes. A table with another definition is dropped and filled anew.
+//! An *element* is a table, index, view or trigger. The script runs in this order:
 //!
-//! The second file already holds the effects of triggers and cascades, so neither may run. The
-//! script switches foreign keys off, and it drops a table's triggers while it changes the rows.
+//! 1. Drop the elements that were removed or redefined.
+//! 2. Create tables and change rows. A redefined table is created again and refilled.
+//! 3. Create indexes, views and triggers.
+//! 4. Rebuild the full-text indexes whose content may have changed.
+//!
+//! The second file already contains the effects of triggers and foreign key cascades, so neither
+//! may run again. The script therefore switches foreign keys off, and drops a table's triggers
+//! while it changes the table's rows.
+//!
+//! A restore of single tables into a live database also starts from a `Comparison`, but `revert`
+//! writes its script.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -26,7 +35,8 @@ use crate::util::sort;
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
-/// SQLite's usual page cache. A revert has up to eight, so a small budget makes them smaller.
+/// SQLite's default page cache size. A revert opens up to eight caches, so the size is scaled down
+/// under a small memory budget.
 const CACHE_KIB: u32 = 2_000;
 
 /// Two open files and their differences.
@@ -35,51 +45,54 @@ pub struct Comparison {
     pub(crate) new: FileSchema,
     pub(crate) purpose: Purpose,
     pub(crate) restore: RestoreDecisions,
-    /// The elements that differ, sorted by their table and with the table first.
+    /// The elements that differ, grouped by table. Each table precedes its indexes and triggers.
     pub differences: Vec<Difference>,
-    /// The header fields that differ. It is empty if tables were selected.
+    /// The header fields that differ. Empty if only selected tables are compared.
     pub pragmas: Vec<(&'static str, Number)>,
-    /// Rows that differ under the same key, and that [`Purpose::Missing`] leaves as they are.
+    /// The number of rows that differ under the same key, which [`Purpose::Missing`] leaves
+    /// unchanged.
     pub spared_rows: u64,
 }
 
-/// What a restore has decided of its tables. All names are in lower case.
+/// How a table restore treats particular tables and indexes. `revert` fills this in while it plans
+/// the restore. All names are in lower case.
 #[derive(Default)]
 pub(crate) struct RestoreDecisions {
     pub(crate) row_pairs: BTreeMap<String, RowPairs>,
-    /// The tables whose rows must get the file's row ids, because an index from the file has them.
+    /// The tables whose rows must keep the row ids that they have in the second file, because an
+    /// index copied from that file refers to them.
     pub(crate) by_rowid: BTreeSet<String>,
-    /// The indexes that come whole from the file.
+    /// The indexes that are copied completely from the second file.
     pub(crate) copied: BTreeSet<String>,
-    /// The tables and indexes that triggers keep right during the restore.
+    /// The tables and indexes that triggers keep up to date during the restore.
     pub(crate) followed: BTreeSet<String>,
-    /// Why the restore must not run.
+    /// The reason why the restore must not run, if there is one.
     pub(crate) refusal: Option<String>,
 }
 
-/// Lists a table before its indexes and triggers.
+/// A sort key that places a table before its indexes and triggers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ListRank {
     Table,
     Dependent,
 }
 
-/// An element in the first and in the second file.
+/// An element as defined in the first and in the second file; `None` where it does not exist.
 type ObjectPair<'s> = [Option<&'s SchemaObject>; 2];
 
-/// The same for a table that was read.
+/// The columns and key of a table in the first and in the second file.
 type TablePair<'s> = (Option<TableInfo<'s>>, Option<TableInfo<'s>>);
 
 /// What the SQL of a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It runs on exactly the first file.
+    /// The SQL runs on a database that is identical to the first file.
     Exact,
-    /// It runs on a database in use, of which the first file is a copy. It checks foreign keys,
-    /// and it lowers no AUTOINCREMENT counter. The second file must have the selected tables.
-    /// A table that has gained columns keeps them.
+    /// The SQL runs on a live database, of which the first file is a copy. It checks foreign keys
+    /// and never lowers an AUTOINCREMENT counter. The selected tables must exist in the second
+    /// file. A table that has gained columns keeps them.
     Restore,
-    /// Like `Restore`, but it only adds the rows whose keys the first file lacks.
+    /// Like `Restore`, but the SQL only adds the rows whose keys are missing from the first file.
     Missing,
 }
 
@@ -94,9 +107,9 @@ pub struct Difference {
     pub old_sql: Option<String>,
     /// Its definition in the second file.
     pub new_sql: Option<String>,
-    /// `None` if it has no rows that can be read.
+    /// How its rows differ. `None` if the element has no rows that can be read.
     pub rows: Option<Counts>,
-    /// Its AUTOINCREMENT counter, or zeros.
+    /// Its AUTOINCREMENT counter in both files, or zeros if it has none.
     pub counter: Number,
 }
 
@@ -113,18 +126,18 @@ pub enum Change {
     Changed,
 }
 
-/// A number in both files.
+/// A number as it appears in each of the two files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Number {
-    /// In the first file.
+    /// The value in the first file.
     pub old: i64,
-    /// In the second file.
+    /// The value in the second file.
     pub new: i64,
 }
 
 impl Comparison {
-    /// Opens two files, which must not change while the comparison exists. It finds only the
-    /// differences of the header so far.
+    /// Opens two files, which must not change while the comparison exists. Only the header fields
+    /// are compared here, so `differences` is still empty.
     pub(crate) fn open(
         files: [&Path; 2],
         tables: &[String],
@@ -134,7 +147,7 @@ impl Comparison {
         let changed = Arc::new(find_filters(files, [&old, &new])?);
         for side in [&mut old, &mut new] {
             side.changed = Arc::clone(&changed);
-            // A restore also pairs rows that are equal.
+            // A restore also pairs unchanged rows, so it needs a usable key in every row.
             if purpose == Purpose::Exact {
                 side.keyed = Arc::clone(&changed);
             }
@@ -160,7 +173,7 @@ impl Comparison {
         Ok(Self { old, new, purpose, restore, differences, pragmas, spared_rows: 0 })
     }
 
-    /// Compares `tables` with their indexes and triggers, or everything if none is named.
+    /// Compares `tables` with their indexes and triggers, or the whole files if `tables` is empty.
     pub(crate) fn exact(files: [&Path; 2], tables: &[String]) -> Result<Self, DiffError> {
         let mut all = Self::open(files, tables, Purpose::Exact)?;
         all.differences = all.compare_elements(tables)?;
@@ -223,7 +236,8 @@ impl Comparison {
         }
     }
 
-    /// A full-text index without content can be compared only as it is stored.
+    /// Whether the shadow tables of `index` differ. A contentless full-text index can be compared
+    /// only through them.
     pub(crate) fn shadows_differ(&self, index: &SchemaObject) -> Result<bool, DiffError> {
         for shadow in index.shadows() {
             if self.count([Some(&shadow); 2])? != Some(Counts::default()) {
@@ -233,7 +247,7 @@ impl Comparison {
         Ok(false)
     }
 
-    /// Whether this index can be compared and copied only as it is stored.
+    /// Whether this index can be compared and copied only through its shadow tables.
     pub(crate) fn is_opaque(&self, index: &SchemaObject) -> bool {
         match index.storage() {
             RowStorage::Contentless => true,
@@ -242,7 +256,9 @@ impl Comparison {
         }
     }
 
-    /// Reads both sides of a table, set up to be paired.
+    /// Reads the columns and key of a table in both files, and applies the restore's decisions on
+    /// how to pair its rows. A side is `None` if the table is missing or does not store its own
+    /// rows.
     fn read_pair(&self, [old, new]: ObjectPair<'_>) -> Result<TablePair<'_>, DiffError> {
         let read = |schema, side: Option<&SchemaObject>, is_second| -> Result<_, DiffError> {
             let Some(side) = side.filter(|side| side.storage() == RowStorage::Own) else {
@@ -321,7 +337,8 @@ impl Comparison {
         Ok(writeln!(out, "COMMIT;")?)
     }
 
-    /// Whether the script drops an old element (`Removed`) or creates a new one (`Added`).
+    /// Whether the script drops this element of the first file (`change` is `Removed`), or creates
+    /// this element of the second file (`change` is `Added`).
     fn recreates(&self, object: &SchemaObject, way: Change) -> bool {
         let is_replaced = |kind: &str, name: &str| {
             self.find(kind, name)
@@ -373,7 +390,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Whether this is a full-text index of content that the script may change.
+    /// Whether `index` is an external-content full-text index that must be rebuilt, because the
+    /// script may change its content.
     fn is_outdated(&self, index: &SchemaObject) -> bool {
         let RowStorage::External(content) = index.storage() else { return false };
         let is_touched = |table: &str| self.find("table", table).is_some();
@@ -389,7 +407,7 @@ impl Comparison {
 const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables cannot be compared: \
                         restore a whole file, or correct what quorlite schema shows with U+FFFD";
 
-/// Opens a file that must not change meanwhile.
+/// Opens a file and reads its schema. The file must not change while it is open.
 pub(crate) fn open(path: &Path) -> Result<FileSchema, DiffError> {
     let opened = load::open_untrusted(path);
     let connection = opened.map_err(|error| DiffError::Unreadable(error.to_string()))?;
@@ -400,7 +418,8 @@ pub(crate) fn open(path: &Path) -> Result<FileSchema, DiffError> {
     }
 }
 
-/// Adds such a file to a connection, as the schema `name`.
+/// Attaches a file to a connection as the schema `name`. The file must not change while it is
+/// attached.
 pub(crate) fn attach(to: &Connection, path: &Path, name: &str) -> rusqlite::Result<()> {
     to.execute("ATTACH ?1 AS ?2", [&load::immutable_uri(path), name])?;
     limit_cache(to, name)
@@ -422,7 +441,7 @@ impl Change {
 }
 
 impl Difference {
-    /// How it differs.
+    /// Classifies the difference by the element's definitions in the two files.
     pub fn change(&self) -> Change {
         match (&self.old_sql, &self.new_sql) {
             (None, _) => Change::Added,

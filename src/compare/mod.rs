@@ -1,16 +1,20 @@
-//! Compares two database files, and writes the SQL that turns the first into the second.
+//! Compares two SQLite database files, and writes the SQL that turns the first into the second.
 //!
-//! Both files are only read. Each row of one file is looked up in the other, so memory holds the
-//! two schemas and one row of each file. Values are equal only if their types and bytes are.
+//! The `diff` command prints such a comparison, and `revert` builds its scripts on one. Throughout
+//! this module, the first file is also called `old` and the second `new`.
+//!
+//! Neither file is modified. Each row of one file is looked up by key in the other, so that memory
+//! only has to hold the two schemas and one row of each file. Two values are equal only if they
+//! have the same type and the same bytes, so `1` differs from `1.0`.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `comparison` | finds all differences; puts the statements in order |
-//! | `report` | the differences as text and as JSON |
-//! | `narrowing` | leaves out the rows on unchanged pages of two virtual databases |
+//! | `comparison` | finds all differences, and orders the statements of the script |
+//! | `report` | formats the differences as text and as JSON |
+//! | `narrowing` | skips the rows on unchanged pages, if the changed pages are known |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
-//! | `changed_rows/` | the rows in which two states differ, from their changed pages |
-//! | `schema/` | the tables, keys and triggers of a file |
+//! | `changed_rows/` | derives the changed rows from the changed pages |
+//! | `schema/` | reads the tables, keys and triggers of a file |
 
 pub(crate) mod changed_rows;
 mod comparison;
@@ -27,10 +31,10 @@ pub use comparison::{Change, Comparison, Difference, Number, Purpose};
 pub(crate) use comparison::{attach, limit_cache, open};
 pub use rows::{Counts, Tally};
 
-/// Why two files were not compared, or their SQL was not written.
+/// An error while comparing two files or writing the SQL for their differences.
 #[derive(Debug, thiserror::Error)]
 pub enum DiffError {
-    /// A selected table does not exist. The caller must name another.
+    /// A table that the caller selected does not exist.
     #[error("there is no table {0}")]
     NoTable(String),
     /// A file or a table cannot be read, or its rows cannot be written as SQL.
@@ -42,7 +46,7 @@ pub enum DiffError {
 }
 
 impl DiffError {
-    /// Names the table that could not be read.
+    /// Adds the name of the table to an `Unreadable` error. Other errors are returned unchanged.
     pub(crate) fn at(self, table: &str) -> Self {
         let Self::Unreadable(why) = self else { return self };
         Self::Unreadable(format!("table {table}: {why}; name the other tables with --table"))

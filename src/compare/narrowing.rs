@@ -1,4 +1,9 @@
-//! Limits a comparison to the rows on changed pages, where those pages are known.
+//! Narrows a comparison to the rows on changed pages, so that it need not scan whole tables.
+//!
+//! The changed pages are known only if both files are virtual databases (database states shown to
+//! SQLite through a VFS) that `db::virtual_file` has recorded as related. `changed_rows` then finds
+//! the keys of the changed rows, and this module turns them into one filter for each table. A table
+//! that gets no filter is compared in full.
 
 use std::path::Path;
 
@@ -9,7 +14,8 @@ use crate::db::dump::RowStorage;
 use crate::db::dump::literal::quote_name;
 use crate::db::virtual_file::{self, RelatedStates};
 
-/// Finds the filters outside of which two databases have the same rows.
+/// Returns a filter for each table whose changed rows are known. Rows outside a table's filter are
+/// equal in both databases.
 pub(super) fn find_filters(
     files: [&Path; 2],
     schemas: [&FileSchema; 2],
@@ -38,7 +44,8 @@ pub(super) fn find_filters(
     Ok(filters)
 }
 
-/// SQL misses a key that is not stored as the type of its column says.
+/// Whether `filter` selects all the changed `rows` in both databases. SQL does not find a key whose
+/// stored type disagrees with the type of its column.
 fn finds_all(
     schemas: [&FileSchema; 2],
     table: &str,
@@ -53,8 +60,11 @@ fn finds_all(
     })
 }
 
-/// A full-text table keeps its rows in one shadow table, under their own row ids. Of other virtual
-/// tables, it shows only whether they are unchanged.
+/// Derives the filter of a virtual table from the filters of its shadow tables.
+///
+/// A full-text table stores its rows in one shadow table under the same row ids, so that table's
+/// filter applies. For other virtual tables, the shadow tables show only whether nothing has
+/// changed. Returns `None` if the table must be compared in full.
 fn of_virtual(
     schema: &FileSchema,
     table: &SchemaObject,

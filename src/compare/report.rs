@@ -1,4 +1,8 @@
-//! A comparison as text for a reader, and as JSON.
+//! Formats a `Comparison` as text and as JSON for the `diff` command, and defines the request and
+//! response of the `/db/archive/diff` route.
+//!
+//! The text form escapes invisible characters, so that two names, keys or definitions that differ
+//! also look different.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,12 +21,13 @@ pub(crate) struct DiffReport {
     pub(crate) is_equal: bool,
     differences: Vec<Value>,
     pub(crate) pragmas: BTreeMap<String, Value>,
-    /// The keys of a newer release, which `--json` passes on.
+    /// Keys added by a newer release, which `--json` passes through.
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
 
-/// The body of `/db/archive/diff`. Each side is `live`, `at:TIME` or `before:ENTRY`.
+/// The request body of `/db/archive/diff`. `old` and `new` are each `live`, `at:TIME` or
+/// `before:ENTRY`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DiffRequest {
@@ -34,7 +39,7 @@ pub(crate) struct DiffRequest {
     pub(crate) sql: bool,
 }
 
-/// Its answer without `sql`. `old` and `new` name the compared states.
+/// The response to a `DiffRequest` without `sql`. `old` and `new` identify the compared states.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DiffAnswer<State> {
     pub(crate) old: State,
@@ -43,7 +48,7 @@ pub(crate) struct DiffAnswer<State> {
     pub(crate) text: String,
 }
 
-/// Prints the differences for a reader.
+/// Prints the differences as human-readable text.
 pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
     for difference in &comparison.differences {
         let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
@@ -73,7 +78,8 @@ pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
     Ok(())
 }
 
-/// Prints both definitions of an element. Lines that differ show their invisible characters.
+/// Prints the old and the new definition of a schema object. Invisible characters are escaped in
+/// the lines that differ.
 fn write_definitions(old: &str, new: &str, out: &mut dyn Write) -> io::Result<()> {
     for (sign, own, other) in [('-', old, new), ('+', new, old)] {
         let mut others = other.split('\n');
@@ -93,7 +99,7 @@ fn write_definitions(old: &str, new: &str, out: &mut dyn Write) -> io::Result<()
     Ok(())
 }
 
-/// Escapes what a reader would not see, so that different texts look different.
+/// Escapes invisible characters and trailing spaces, so that different texts look different.
 fn visible(text: &str) -> String {
     let inner = text.trim_end_matches(' ');
     let blanks = "\\u{20}".repeat(text.len() - inner.len());
@@ -101,7 +107,7 @@ fn visible(text: &str) -> String {
 }
 
 fn is_invisible(letter: char) -> bool {
-    // A letter with a separate accent looks like the accented letter.
+    // A letter followed by a combining accent looks the same as the precomposed letter.
     let is_accent = matches!(letter, '\u{300}'..='\u{36f}');
     let is_format = matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
         | '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}');

@@ -1,7 +1,12 @@
-//! Pairs the rows of a table in two files, and counts or writes their differences.
+//! Pairs the rows of a table in two files, and counts their differences or writes them as SQL.
 //!
-//! Two rows are a pair if their keys have the same types and bytes. All deletions come before all
-//! insertions. A row whose unique value changes is deleted and inserted, so rows can swap values.
+//! The table is scanned once in each file, and each row is looked up by key in the other file. Two
+//! rows form a *pair* if their keys have the same types and bytes. The scan of the first file finds
+//! the removed and changed rows, and the scan of the second finds the added rows.
+//!
+//! In the SQL, all deletions precede all insertions. A row whose value in a unique column changes
+//! is deleted and inserted again instead of being updated, so that two rows can swap values without
+//! violating the constraint.
 
 use std::io::Write;
 
@@ -13,10 +18,10 @@ use crate::compare::changed_rows::RowFilter;
 use crate::compare::schema::{KeyPart, TableInfo};
 use crate::db::dump::literal::literal_of;
 
-/// Keys kept as examples of each kind of difference. They fit on a line or two.
+/// How many keys are kept as examples of each kind of difference. They fit on a line or two.
 pub(crate) const KEYS_MAX: usize = 5;
 
-/// Characters kept of such a key. It is enough for a UUID or an email address.
+/// How many characters of an example key are kept, enough for a UUID or an email address.
 const KEY_CHARACTERS_MAX: usize = 60;
 
 /// How the rows of a table differ.
@@ -35,7 +40,8 @@ pub struct Counts {
 pub struct Tally {
     /// How many rows there are.
     pub rows: u64,
-    /// The keys of the first few, as SQL. Long keys are cut, and end in a checksum.
+    /// The keys of the first few rows, as SQL literals. A long key is truncated and ends in a
+    /// checksum.
     pub keys: Vec<String>,
 }
 
@@ -45,19 +51,19 @@ impl Counts {
     }
 }
 
-/// A pass over one table. Its rows hold the key, then `columns`, then the row id or NULL, then
-/// `extra`.
+/// A scan of `table` that looks up each row in `other`. Each result row contains the key, then
+/// `columns`, then the row id (or NULL), then the `extra` expressions.
 struct DiffScan<'t> {
     table: &'t TableInfo<'t>,
     other: Option<&'t TableInfo<'t>>,
     key: Vec<KeyPart>,
     columns: Vec<&'t String>,
     extra: &'t [String],
-    /// Leaves out rows that are known to equal their pair.
+    /// Restricts the scan to the rows that may differ from the other table.
     only: Option<&'t RowFilter>,
 }
 
-/// Counts the differences. A missing table has no rows.
+/// Counts the differences. A missing table is treated as empty.
 pub(crate) fn count(
     old: Option<&TableInfo<'_>>,
     new: Option<&TableInfo<'_>>,
@@ -114,8 +120,9 @@ pub(crate) fn write(
     })
 }
 
-/// Visits the rows of `table` that `other` lacks or has with other values. The visitor gets the
-/// values of the expressions `list`, and the row of `other`, which begins with its key.
+/// Visits the rows of `table` that are missing from `other` or have different values there. The
+/// visitor receives the values of the expressions in `list`, and the paired row of `other` if there
+/// is one. The paired row begins with its key columns.
 pub(crate) fn visit(
     table: &TableInfo<'_>,
     other: Option<&TableInfo<'_>>,
@@ -132,7 +139,8 @@ pub(crate) fn visit(
     })
 }
 
-/// The key of the first changed row that no unchanged row follows.
+/// Returns the key of the first changed row after the last unchanged row of `new`, as an SQL
+/// literal. Added rows are ignored. A table restore uses this to detect reused row ids.
 pub(crate) fn first_of_last_changes(
     old: &TableInfo<'_>,
     new: &TableInfo<'_>,
@@ -154,7 +162,7 @@ impl<'t> DiffScan<'t> {
         let other = other.filter(|other| !table.key_towards(other).is_empty());
         let towards = other.unwrap_or(table);
         let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
-        // A filter holds only between the two tables for which it was made.
+        // A filter is valid only between the two tables for which it was computed.
         let theirs = other.and_then(|other| other.changed);
         let only = table.changed.filter(|own| {
             table.row_pairs.is_none() && theirs.is_some_and(|theirs| std::ptr::eq(*own, theirs))
@@ -162,7 +170,7 @@ impl<'t> DiffScan<'t> {
         Self { table, other, key: table.key_towards(towards), columns, extra: &[], only }
     }
 
-    /// Visits each row, with its pair in the other table.
+    /// Visits each row, together with its pair in the other table if it has one.
     fn run(
         &self,
         mut visit: impl FnMut(&Row<'_>, Option<&Row<'_>>) -> Result<(), DiffError>,
@@ -205,13 +213,14 @@ impl<'t> DiffScan<'t> {
         format!("SELECT {} FROM {}", list.collect::<Vec<_>>().join(","), table.name)
     }
 
-    /// The places and names of the columns in which a pair differs.
+    /// Returns the positions and names of the columns in which two paired rows differ.
     fn changes(&self, row: &Row<'_>, pair: &Row<'_>) -> impl Iterator<Item = (usize, &'t String)> {
         let columns = (self.key.len()..).zip(self.columns.iter().copied());
         columns.filter(|(at, _)| !is_same(row, pair, *at))
     }
 
-    /// Both passes must agree, so the indexes of both files count.
+    /// Whether an UPDATE can apply the change, because no unique column differs. The scans of the
+    /// two files must reach the same decision, so the unique indexes of both files count.
     fn can_update(&self, row: &Row<'_>, pair: &Row<'_>) -> bool {
         let tables = || self.other.into_iter().chain([self.table]);
         self.changes(row, pair).all(|(_, column)| !tables().any(|one| one.unique.contains(column)))
@@ -222,7 +231,7 @@ impl<'t> DiffScan<'t> {
         let end = self.key.len() + self.columns.len();
         let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
         let mut values: Vec<String> = (self.key.len()..end).map(|at| literal(row, at)).collect();
-        // The other definition may have no row id, or hold its key in it.
+        // In the other file, the table may have no row id, or may use it as its primary key.
         if let Some(rowid) = *rowid
             && self.other.is_none_or(|other| other.rowid == Some(rowid))
         {
@@ -247,14 +256,15 @@ impl<'t> DiffScan<'t> {
         }
         let mut key = (0..self.key.len()).map(|at| literal(row, at)).collect::<Vec<_>>().join(",");
         if let Some((end, _)) = key.char_indices().nth(KEY_CHARACTERS_MAX) {
-            // Keys that begin alike must not look the same.
+            // The checksum distinguishes keys that have the same prefix.
             key = format!("{}...#{:08x}", &key[..end], crc32c::crc32c(key.as_bytes()));
         }
         tally.keys.push(if self.key.len() > 1 { format!("({key})") } else { key });
     }
 }
 
-/// The WHERE clause for one key. Without a key, no row has a pair, so it may match all.
+/// Builds the WHERE clause for one key. An empty key yields no clause, so the statement matches all
+/// rows. That is correct because without a key no row has a pair.
 fn filter(key: &[KeyPart], value: impl Fn(usize) -> String) -> String {
     let test = |(at, part): (usize, &KeyPart)| {
         let word = if at == 0 { "WHERE" } else { "AND" };

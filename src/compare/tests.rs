@@ -1,4 +1,5 @@
-//! The first file plus the SQL must equal the second. A plain listing of both decides.
+//! Checks that running the generated SQL on the first file makes it equal to the second. Equality
+//! is decided by a plain listing of both files, independently of the code under test.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +7,7 @@ use rusqlite::Connection;
 
 use super::{Comparison, Purpose};
 
-/// Definitions of a table `t` that takes values in `k`, `a` and `b`.
+/// Definitions of a table `t` with the columns `k`, `a` and `b`.
 const TABLES: &[&str] = &[
     "TABLE t(k, a, b)",
     "TABLE t(k, a UNIQUE, b, rowid)",
@@ -139,12 +140,12 @@ fn the_first_file_plus_the_sql_equals_the_second() {
             let connection = open(path);
             connection.execute_batch(&format!("CREATE {table}")).unwrap();
             for sql in shared.iter().chain(&dice.statements(12)) {
-                // Many statements do not fit the table.
+                // Many of the random statements are invalid for this table, so errors are ignored.
                 connection.execute_batch(sql).ok();
             }
         }
         let sql = files.apply();
-        // Nothing identifies the rows of a table that hides all names of its row id.
+        // Rows cannot be identified in a table whose columns shadow every row id alias.
         assert!(files.compare().is_empty() || other.contains("_rowid_"), "{other}\n{sql}");
     }
 }

@@ -1,8 +1,12 @@
-//! Finds out whether SQL reads the clock, by running it.
+//! Detects whether SQL reads the clock, by running it.
 //!
-//! SQL has many ways to ask for the time, such as `CURRENT_TIMESTAMP`, `datetime()` and
-//! `unixepoch('subsec')`, and the same functions also convert stored dates. All of these ways end in
-//! one call of the VFS, so this module watches that call.
+//! SQL has many ways to get the time, such as `CURRENT_TIMESTAMP`, `datetime()` and
+//! `unixepoch('subsec')`, and the same functions also convert stored dates. The text alone is
+//! therefore unreliable. Every clock read ends in the VFS method `xCurrentTimeInt64`, so this
+//! module watches for calls to that method.
+//!
+//! `observe` watches arbitrary work on the current thread. `is_read_by` evaluates the parts of an
+//! expression in an empty in-memory database, called the probe.
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
@@ -24,7 +28,7 @@ const VFS_NAME: &CStr = c"quorlite-clock-probe";
 /// The longest value in a probe, so that a call such as `zeroblob(1e9)` fails at once.
 const VALUE_BYTES_MAX: i32 = 4096;
 
-/// Memory for the answers. An application repeats a few expressions many times.
+/// The memory limit for cached results. An application repeats a few expressions many times.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
@@ -33,7 +37,7 @@ thread_local! {
 
 static PROBE: Mutex<Option<ClockProbe>> = Mutex::new(None);
 
-/// An empty database in which expressions run, with the answers so far.
+/// An empty database in which expressions are evaluated, with a cache of the results by query.
 struct ClockProbe {
     connection: Connection,
     answers: BTreeMap<String, bool>,
@@ -67,7 +71,8 @@ pub(super) fn is_read_by(expression: &[Token<'_>]) -> bool {
     })
 }
 
-/// The `xCurrentTimeInt64` of a watched VFS. It returns the time of the default VFS.
+/// The `xCurrentTimeInt64` of a watched VFS. Records the call, and returns the time of the default
+/// VFS.
 pub(super) unsafe extern "C" fn current_time(
     _: *mut ffi::sqlite3_vfs,
     time: *mut ffi::sqlite3_int64,
@@ -102,7 +107,7 @@ impl ClockProbe {
         if let Some(answer) = self.answers.get(&query) {
             return *answer;
         }
-        // Many terms fail, such as a lone `CASE`. Only the clock matters here.
+        // Errors are ignored, because many terms, such as a lone `CASE`, are not valid expressions.
         let (_, was_read) = observe(|| self.run(&query));
         self.answer_bytes += size_of::<String>() + query.len();
         if self.answer_bytes > ANSWER_BYTES_MAX {
@@ -124,7 +129,8 @@ impl ClockProbe {
     }
 }
 
-/// A query that evaluates a term without its table. Each name in it stands for a parameter.
+/// Builds a query that evaluates a term without its table, by binding each column name to a
+/// parameter.
 fn query_for(term: &[Token<'_>]) -> String {
     let is_name = |at: usize| matches!(term[at].kind, Kind::Word | Kind::Quoted);
     let is_qualifier =

@@ -1,4 +1,5 @@
-//! Targets of the fuzzer: the mark, SQL as text, and files that are uploaded.
+//! Fuzz targets for the engine's parsers: the checkpoint record (`Mark`), SQL text and uploaded
+//! files. Each target accepts arbitrary bytes and panics if an invariant is violated.
 
 use std::fs;
 use std::io::{self, Read, Write as _};
@@ -26,6 +27,7 @@ use crate::raft::EntryId;
 use crate::storage::fuzz::FuzzFolder;
 use crate::text::Utf8;
 
+/// Checks that the applied state (`Standing`) and the checkpoint record survive a round trip.
 pub(crate) fn mark(data: &[u8]) {
     if let Some(standing) = Standing::decode(data) {
         let sent = Standing { begins_log: false, ..standing };
@@ -49,6 +51,8 @@ impl Read for OneByteReader<'_> {
     }
 }
 
+/// Checks that the lexer, the statement splitter and the streaming script reader agree with each
+/// other and with SQLite.
 pub(crate) fn sql(data: &[u8]) {
     let mut text = Vec::new();
     let decoded = Utf8::new(data).read_to_end(&mut text).map(|_| String::from_utf8(text));
@@ -97,6 +101,8 @@ fn unpack(source: impl Read, room: &Room) -> Result<(Kind, Vec<u8>), LoadError> 
     Ok((upload.kind(), staged))
 }
 
+/// Checks that an upload's result does not depend on read sizes or compression, and that an
+/// accepted database is usable.
 pub(crate) fn upload(data: &[u8]) {
     let folder = FuzzFolder::new();
     let room = Room { folder: folder.path().to_owned(), reserve: 0 };
@@ -131,14 +137,15 @@ pub(crate) fn upload(data: &[u8]) {
     }
 }
 
-/// Statements for each element of a kind. `?` stands for its name.
+/// Pairs of a schema object type and the statements to run on each such object. `?` stands for the
+/// object's name.
 type StatementTemplates = &'static [(&'static str, &'static [&'static str])];
 
-/// Drops the tables with all that belongs to them.
+/// Reads, empties and drops each table, together with its indexes and triggers.
 const DROPS: StatementTemplates =
     &[("table", &["SELECT * FROM \"?\"", "DELETE FROM \"?\" WHERE true", "DROP TABLE \"?\""])];
 
-/// Changes the tables, and drops the other elements one by one.
+/// Changes the tables, and drops the other schema objects one by one.
 const CHANGES: StatementTemplates = &[
     ("table", &["INSERT INTO \"?\" DEFAULT VALUES", "ALTER TABLE \"?\" ADD \"added here\""]),
     ("trigger", &["DROP TRIGGER \"?\""]),

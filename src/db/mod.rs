@@ -1,13 +1,15 @@
-//! The engine: SQLite as a state machine. `compare`, `revert` and `salvage` build on it.
+//! The database engine: SQLite as a Raft state machine. `compare`, `revert` and `salvage` build on
+//! it. Consensus and HTTP responses are handled in other modules.
 //!
-//! The writer thread has two connections. One applies pages from log entries. On the leader, the
-//! other runs client SQL in a copy-on-write overlay, the draft. Reads run on the caller's thread.
-//! Backups use read transactions pinned to one entry. Consensus and responses live elsewhere.
+//! The node's writer thread has two connections. The first applies the changed pages in log
+//! entries. On the leader, the second runs client SQL in the draft, a copy-on-write overlay of the
+//! database that readers cannot see. Reads run on the caller's thread. Backups use read
+//! transactions that are pinned to one log entry.
 //!
 //! ```text
 //! data directory
 //!   db/
-//!     mark                     names the database file and its last durable entry
+//!     mark                     the checkpoint record: the database file and its last durable entry
 //!     database-1.sqlite        the database, which is also the Raft snapshot
 //!     database-1.sqlite-wal    changes that have left the cache; synced only by checkpoints
 //! ```
@@ -17,39 +19,42 @@
 //! | file | purpose |
 //! |---|---|
 //! | `state_machine` | applies log entries, using the modules below |
-//! | `write_back/` | flushes and checkpoints, in slices between entries |
+//! | `write_back/` | flushes the cache and runs checkpoints, in slices between entries |
 //! | `sizes` | the disk space that the database uses |
-//! | `state_pages` | one state of a database, as its pages |
-//! | `virtual_file/` | shows such a state to SQLite under a path |
-//! | `temporary_vfs` | gives SQLite's temporary files checksums |
-//! | `clock_reads` | finds out whether SQL reads the clock |
-//! | `sql/` | SQL as text: tokens, what statements do, the pragmas |
+//! | `state_pages` | access to the pages of one database state |
+//! | `virtual_file/` | presents such a state to SQLite as a file with a path |
+//! | `temporary_vfs` | adds checksums to SQLite's temporary files |
+//! | `clock_reads` | detects whether SQL reads the clock |
+//! | `sql/` | analysis of SQL text: tokens, statement classes, pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
-//! | `running/` | the list of running work, and how it is killed |
-//! | `write/` | requests and scripts in the draft; changed pages into the cache and the WAL |
-//! | `cache/` | committed pages that the files lack; what reads see |
+//! | `running/` | the list of running work, and how to kill it |
+//! | `write/` | runs writes in the draft; applies changed pages to the cache and the WAL |
+//! | `cache/` | committed pages that are not yet in the files; the view that reads get |
 //! | `session` | the steps of a session, their results, and its state between requests |
+//! | `history/` | decodes the statements of log entries, and their outcomes |
 //! | `keys/` | the table of idempotency keys: its names, and how it is hidden |
-//! | `locks/` | the cluster's locks as a table |
-//! | `capture/` | the changed rows as events, for change data capture |
+//! | `locks/` | presents the cluster's locks as a table |
+//! | `capture/` | records changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
-//! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
+//! | `files/` | checkpoint record, WAL, page checksums, page repair, checkpoints, recovery |
 //! | `export/` | snapshots and backup formats |
-//! | `past/` | the undo log, and the earlier states that it gives |
-//! | `check/` | the check of uploads and backups; the scrub |
+//! | `undo_log/` | the undo log, and the historical states that it can reconstruct |
+//! | `check/` | checks of uploads and backups; the scrub (a scan for corruption) |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
 //! # Invariants
 //!
 //! * **All nodes have the same pages.** Each entry carries a checksum of the pages it changes,
-//!   before and after. A node that computes a different one writes nothing.
+//!   before and after. A node that computes a different checksum writes nothing.
 //! * **No page is used unchecked.** Each read of the main file or the WAL is compared with the
 //!   checksum of what was written there.
-//! * **A local failure is never a statement's outcome.** Only `fault` makes this distinction.
-//! * **The mark on disk is always accurate.** Every entry it reports as applied is synced in the
-//!   files it names. A crash at any point leaves either the old or the new state.
-//! * **A checkpoint copies nothing under an older read.** Reads take no lock of SQLite's, so
-//!   `cache` tracks them.
+//! * **A local failure, such as a disk error, is never a statement's outcome.** Only the module
+//!   `fault` makes this distinction.
+//! * **The checkpoint record on disk is always accurate.** Every entry that it reports as applied
+//!   is synced in the files that it refers to. A crash at any point leaves either the old or the
+//!   new state.
+//! * **A checkpoint never overwrites pages that an older read still needs.** Reads take no SQLite
+//!   locks, so `cache` tracks them.
 //! * **Reads never wait for the writer.** The writer waits for reads only when the WAL exceeds a
 //!   limit. Those reads are then aborted.
 //! * **User SQL cannot touch a file**, another database or a setting that others rely on.

@@ -1,9 +1,11 @@
-//! What a session sends to SQLite, what it gets back, and what it carries from one request to the
-//! next.
+//! The data types of a session: its steps, their results, and the state that it carries from one
+//! request to the next.
 //!
-//! A session owns no connection. It borrows a reader (`query/session_reader`) or the draft
-//! (`write/calls`), and puts its [`SessionContext`] on it. That holds what SQLite keeps on a connection
-//! between transactions.
+//! A session is what a client of Hrana (libSQL's protocol) sees as one SQLite connection, and a
+//! *step* is one of its statements. A session owns no connection. For each step it borrows a reader
+//! (`query::session_reader`) or the draft, the overlay in which the leader runs writes
+//! (`write::calls`). It then applies its [`SessionContext`], which holds what SQLite would keep on
+//! a connection between transactions: pragmas, change counters and temporary objects.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -28,10 +30,11 @@ use crate::db::sql::splitter::Splitter;
 use crate::os;
 use crate::util::advice::advice;
 
-/// The pages of a session's temporary objects that stay in memory. The others are in a file.
+/// The number of pages of a session's temporary objects that stay in memory. The others are in a
+/// file.
 const CACHED_PAGES: u64 = 16;
 
-/// The memory of that cache and its connection.
+/// The memory used by those cached pages and their connection.
 const TEMPORARY_BYTES: u64 = 256 << 10;
 
 /// The error code of a statement that needs state which ends, or has ended, with a session.
@@ -55,14 +58,14 @@ pub(crate) enum StepAction {
     RunInserts,
     /// The statement is only compiled.
     Describe,
-    /// It fails without reaching SQLite.
+    /// The step fails without reaching SQLite.
     Invalid(StepError),
 }
 
-/// Whether a step runs.
+/// The condition under which a step runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StepCondition {
-    /// The earlier step at this place has run and succeeded.
+    /// The earlier step at this position has run and succeeded.
     Succeeded(usize),
     Not(Box<Self>),
     All(Vec<Self>),
@@ -84,7 +87,8 @@ impl StepCondition {
 }
 
 impl SessionStep {
-    /// Whether the step is part of a script, or empties a whole table. See `api::hrana::lost_pragmas`.
+    /// Whether the step looks like the work of a migration tool, because it is part of a script or
+    /// empties a whole table. See `api::hrana::lost_pragmas`.
     pub(in crate::db) fn is_of_tool(&self) -> bool {
         let has = |word| scan::has_word(&self.statement.sql, word);
         !self.wants_rows || has("DELETE") && !has("WHERE")
@@ -111,7 +115,7 @@ impl SessionStep {
         Self { kind: if first.is_empty() { step.kind } else { StepAction::Describe }, ..step }
     }
 
-    /// The class of the statement that it runs; `Blank` if it runs none.
+    /// The class of the statement that the step runs; `Blank` if it runs none.
     pub(crate) fn class(&self) -> StatementClass {
         match self.kind {
             StepAction::Run(class) => class,
@@ -125,8 +129,8 @@ impl SessionStep {
         self.condition.as_ref().is_none_or(|it| it.holds(succeeded, is_autocommit))
     }
 
-    /// Whether it describes a statement that needs nothing of the session. A pragma acts while it
-    /// is compiled, so it must not be compiled on the session's connection.
+    /// Whether the step only describes a statement, and does so without the session's connection. A
+    /// pragma takes effect while it is compiled, so it must not be compiled on that connection.
     pub(crate) fn is_described_apart(&self) -> bool {
         let sql = &self.statement.sql;
         let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
@@ -151,10 +155,10 @@ impl StepAction {
     }
 }
 
-/// What became of a step.
+/// The outcome of a step.
 #[derive(Clone, Debug)]
 pub(crate) enum SessionStepResult {
-    /// Its condition did not hold.
+    /// The step's condition did not hold.
     Skipped,
     Ran(StepOutput),
     Described(StatementDescription),
@@ -167,7 +171,8 @@ impl SessionStepResult {
     }
 }
 
-/// The stored bytes of each text that has U+FFFD, by its index among all values of a result.
+/// The original bytes of each text that contains U+FFFD, and so may be invalid UTF-8. The key is
+/// the text's index among all values of a result.
 pub(crate) type StoredTexts = BTreeMap<usize, Vec<u8>>;
 
 /// The result of a statement. Declared types keep their case.
@@ -199,10 +204,10 @@ pub(crate) struct StatementDescription {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StepError {
     pub(crate) code: &'static str,
-    /// SQLite's extended code, if it says more.
+    /// SQLite's extended code, if it is more specific.
     pub(crate) extended_code: Option<&'static str>,
     pub(crate) message: String,
-    /// How many statements of [`StepAction::RunInserts`] have succeeded before.
+    /// How many statements of [`StepAction::RunInserts`] succeeded before the error.
     pub(crate) inserts_done: usize,
 }
 
@@ -234,22 +239,24 @@ impl StepError {
         Self::new(SESSION_CLOSES, message)
     }
 
-    /// Whether the SQL itself may have asked for the rollback that came with this error.
+    /// Whether this is a constraint error, in which case the SQL itself may have requested the
+    /// rollback that came with it.
     pub(in crate::db) fn is_constraint(&self) -> bool {
         self.code == "SQLITE_CONSTRAINT"
     }
 }
 
-/// The state of a session outside a transaction. All of it but `temporary` fits into a token.
+/// The state of a session outside a transaction. Except for temporary objects, it fits into the
+/// token that the client holds between requests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SessionContext {
     pub(crate) foreign_keys: bool,
     #[serde(default)]
     keys_origin: KeysOrigin,
-    /// Whether its client has just turned foreign keys off, in a session that has closed.
+    /// Whether the same client has just turned foreign keys off in a session that has since closed.
     #[serde(skip)]
     pub(crate) expects_keys_off: bool,
-    /// Whether its last statement was the COMMIT of a lost transaction.
+    /// Whether the last statement was the COMMIT of a lost transaction.
     #[serde(default)]
     pub(crate) has_failed_commit: bool,
     pub(crate) last_insert_id: i64,
@@ -258,7 +265,7 @@ pub(crate) struct SessionContext {
     /// Whether the session has set `last_insert_id` and `changes`.
     #[serde(default)]
     pub(crate) counter_origins: CounterOrigins,
-    /// Whether the request has made a temporary object or a setting that no statement has used.
+    /// Whether the request has created a temporary object or a setting that no statement has used.
     #[serde(skip)]
     pub(crate) has_unused_state: bool,
     /// The warnings that the client has not been sent yet.
@@ -275,23 +282,27 @@ pub(crate) struct SessionContext {
 enum KeysOrigin {
     #[default]
     Default,
-    /// The client has read the default.
+    /// The client has queried the default value.
     Seen,
-    /// It has then turned the keys off. To turn them on again only puts back what it has read. knex
-    /// does that around a migration, and on a plain file the keys would be off afterwards.
+    /// The client has queried the default and then turned foreign keys off. Turning them on again
+    /// only restores the default, and is not a choice. The query builder knex does this around a
+    /// migration, and on a plain SQLite file foreign keys would be off afterwards.
     Suspended,
+    /// The client has chosen the setting explicitly.
     Chosen,
 }
 
 impl SessionContext {
-    /// Foreign keys are on unless the client chooses, as in libSQL.
+    /// Creates the state of a new session. Foreign keys are on unless the client chooses otherwise,
+    /// as in libSQL.
     pub(crate) fn new(foreign_keys: Option<bool>) -> Self {
         let keys_origin =
             if foreign_keys.is_some() { KeysOrigin::Chosen } else { KeysOrigin::Default };
         Self { foreign_keys: foreign_keys.unwrap_or(true), keys_origin, ..Self::default() }
     }
 
-    /// Notes a step that has succeeded outside a transaction, if it reads or sets `foreign_keys`.
+    /// Updates the state after a step has succeeded outside a transaction, if it reads or sets
+    /// `foreign_keys`.
     pub(crate) fn follow_pragma(&mut self, step: &SessionStep) {
         use KeysOrigin as O;
         let shows = || Pragma::of(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
@@ -307,14 +318,15 @@ impl SessionContext {
         }
     }
 
-    /// Whether a statement runs with foreign keys off although they are on. Clients close their
-    /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP
-    /// TABLE` would then delete the rows of other tables.
+    /// Whether a statement runs with foreign keys off although they are on by default. Clients may
+    /// close their session at any time, which loses a migration's `foreign_keys=OFF`. The
+    /// migration's `DROP TABLE` would then delete the rows of other tables.
     pub(in crate::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
         self.has_default_keys() && !KeyEnforcement::ForRows.covers(class)
     }
 
-    /// Whether a statement must not run the action of a foreign key.
+    /// Whether a statement must not run foreign key actions, such as a cascade, because the client
+    /// probably believes that foreign keys are off.
     pub(in crate::db) fn forbids_key_actions(&self, class: StatementClass) -> bool {
         self.expects_keys_off && self.has_default_keys() && class.changes_rows()
     }
@@ -323,8 +335,8 @@ impl SessionContext {
         self.foreign_keys && self.keys_origin != KeysOrigin::Chosen
     }
 
-    /// Adds the way out if the default of foreign keys has stopped a migration's copy of a table.
-    /// Other statements keep SQLite's own words.
+    /// Adds advice to the error if foreign keys, being on by default, have stopped a migration from
+    /// copying a table. Other statements keep SQLite's own message.
     pub(in crate::db) fn explain(&self, step: &SessionStep, mut failure: StepError) -> StepError {
         let tokens = || Tokens::of(&step.statement.sql);
         if failure.extended_code != Some("SQLITE_CONSTRAINT_FOREIGNKEY")
@@ -338,7 +350,8 @@ impl SessionContext {
         failure.message += ": a copied row has no parent, and each new session enforces foreign \
                             keys. Mend the rows that PRAGMA foreign_key_check lists, or run: \
                             quorlite settings set session-foreign-keys false";
-        // Alembic has committed its empty copy, and would fail on it at the next try.
+        // The migration tool Alembic has committed its empty copy, and would fail on it at the next
+        // try.
         if let Some(copy) = tokens().find(|it| it.text.contains("_alembic_tmp_")) {
             let sql = format!("DROP TABLE IF EXISTS {}", copy.text);
             let command = advice!("quorlite execute {}", sql);
@@ -355,12 +368,12 @@ impl SessionContext {
         }
     }
 
-    /// Whether there are temporary objects. Only the draft can take them.
+    /// Whether the session has temporary objects. Its steps must then run in the draft.
     pub(crate) fn has_temporary(&self) -> bool {
         self.temporary.is_some()
     }
 
-    /// The memory that the temporary objects take.
+    /// The memory used by the temporary objects.
     pub(crate) fn bytes(&self) -> u64 {
         if self.has_temporary() { TEMPORARY_BYTES } else { 0 }
     }
@@ -384,6 +397,7 @@ impl TempDatabase {
         Ok(Some(Arc::new(Self(Mutex::new(copy)))))
     }
 
+    /// Copies the temporary objects into the connection's database `temp`.
     pub(in crate::db) fn put_on(&self, connection: &mut Connection) -> Result<()> {
         copy_all(&Backup::new_with_names(&os::lock(&self.0), "main", connection, "temp")?)
     }

@@ -1,4 +1,9 @@
-//! Disk usage of the database and its WAL, and how far the database may grow.
+//! Measures the disk usage of the database and its WAL, and decides how far the database may grow.
+//!
+//! The writer thread uses these methods of `StateMachine` to keep the disk from filling up. A
+//! changed page passes through the cache and the WAL before a checkpoint copies it into the main
+//! file, and only a checkpoint frees the WAL. There must therefore always be enough free space for
+//! the next checkpoint.
 
 use std::io::BufRead;
 
@@ -36,12 +41,14 @@ impl StateMachine {
         self.base.cache.version().cached() as u64 * self.frame_bytes()
     }
 
-    /// Bytes of the pages in the cache's temporary file. Old reads can hold many.
+    /// Bytes of the pages in the cache's temporary file. Long-running reads can keep many pages
+    /// there.
     pub(crate) fn spilled_bytes(&self) -> u64 {
         self.base.slots.disk_bytes()
     }
 
-    /// Frees the checked pages in memory, unless a read has come since the last call.
+    /// Frees the verified pages that are kept in memory, unless a read has used them since the last
+    /// call.
     pub(crate) fn release_unused_pages(&self) {
         self.marked.sums().resident().release_if_unused();
     }
@@ -61,9 +68,9 @@ impl StateMachine {
         self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::of(&error))
     }
 
-    /// Frees the part of the WAL file behind its last commit. A failed transaction can leave so
-    /// much there that the checkpoint has no disk space. The cache first takes what is reserved for
-    /// it.
+    /// Frees the part of the WAL file after its last commit. A failed transaction can leave so much
+    /// there that no disk space remains for the checkpoint. The cache is flushed first, so that it
+    /// can use the space reserved for it.
     pub(crate) fn trim_wal(&mut self) -> Result<(), Fault> {
         self.on_base(|_| Ok(()))?;
         self.base.reserved_bytes = 0;
@@ -72,7 +79,7 @@ impl StateMachine {
         trimmed.map_err(|error| Fault::unwritable(&error))
     }
 
-    /// Bytes that the WAL file takes on the disk, used or not.
+    /// Bytes that the WAL file occupies on the disk, used or not.
     pub(crate) fn wal_file_bytes(&self) -> u64 {
         fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |found| found.len())
     }
@@ -103,8 +110,8 @@ impl StateMachine {
         self.freeable_bytes = freeable_bytes;
     }
 
-    /// Returns a check that refuses a commit after which no checkpoint would fit. Only a checkpoint
-    /// frees the WAL, so the node could never write again.
+    /// Returns a check that refuses a commit if the next checkpoint would then not fit on the disk.
+    /// Only a checkpoint frees the WAL, so the node could never write again.
     pub(super) fn growth_check(&self) -> impl Fn(u64) -> Result<(), Fault> + use<> {
         let (database, freeable_bytes) = (self.marked.database(), self.freeable_bytes);
         move |database_bytes| {
@@ -127,7 +134,8 @@ impl StateMachine {
         let free = os::free_bytes(self.marked.folder()).ok()?.saturating_add(self.past.log.bytes());
         let (bytes, main) = self.sizes()?;
         let free = free.saturating_sub(bytes.saturating_sub(main));
-        // Below the limit, more growth would take the space that writes to freed pages need.
+        // Below `free_bytes_min`, allow little growth, because writes that only reuse free pages
+        // need the remaining space.
         let extra = free_bytes_min / if free < free_bytes_min { 64 } else { 4 };
         let half = free.saturating_sub(free_bytes_min) / 2 + extra;
         Some(bytes + half.min(free / 2))

@@ -1,7 +1,15 @@
-//! The state machine, which applies log entries to the database. The writer thread owns it.
+//! The Raft state machine, which applies committed log entries to the database. The node's writer
+//! thread owns it.
 //!
-//! It coordinates SQL execution with the mark, which records the durable state. It must never apply
-//! an entry while that could invalidate the mark on disk.
+//! `StateMachine` ties together the committed database, the draft (the copy-on-write overlay in
+//! which the leader runs SQL), the reader pool and the undo log. This file opens the database,
+//! replaces it with an uploaded file or a snapshot, and tracks its position in the log. Further
+//! methods are in `db::write`, `db::write_back` and `db::sizes`.
+//!
+//! There are two positions. The applied state (`Standing`) describes the last applied entry, and is
+//! kept in memory. The checkpoint record (`Mark`) describes the last entry that is durable in the
+//! files, and later entries are applied again after a crash. An entry must never be applied while
+//! that could invalidate the checkpoint record on disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,14 +44,14 @@ use crate::os;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
-/// How long the checkpoint before a replacement waits for readers. If it cannot finish, the undo
-/// point keeps its WAL. A longer wait would stall writes.
+/// How long the checkpoint before a replacement waits for readers. If it cannot finish, the old
+/// database is kept for `quorlite undo` together with its WAL. A longer wait would stall writes.
 const UNDO_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Options for opening a state machine.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where the database file and its mark are.
+    /// The directory of the database file and its checkpoint record.
     pub directory: PathBuf,
     /// Maximum number of read connections. 0 means no limit.
     pub readers_max: usize,
@@ -68,11 +76,14 @@ pub struct StateMachine {
     pub(super) past: UndoRecorder,
     /// The draft in which SQL runs, created on demand.
     pub(super) drafting: Option<OpenDraft>,
-    /// The changes that drafts capture.
+    /// The changes that drafts record for change data capture.
     pub(super) capture_options: Option<Wanted>,
+    /// The database files and their checkpoint record.
     pub(super) marked: Marked,
+    /// The applied state, as of the last applied entry.
     pub(super) standing: Standing,
     pub(super) readers: Arc<Readers>,
+    /// The snapshots that running backups hold.
     pub(super) pins: Pins,
     pub(super) interrupter: Interrupter,
     /// Disk space that the node can free for a checkpoint.
@@ -85,20 +96,21 @@ impl StateMachine {
         Self::open_examined(recovery::examine(&options.directory)?, options)
     }
 
-    /// Fails if SQLite finds the marked state damaged. It leaves the WAL as it is. Damaged pages of
-    /// the schema come from `source`.
+    /// Fails if SQLite finds the checkpointed database damaged. The WAL is left unchanged. Damaged
+    /// pages of the schema are fetched from `source`.
     pub(crate) fn check_opens(marked: &Marked, source: PageSource) -> Result<(), OpenError> {
         let database = marked.database();
         wal_index::reset(&database).map_err(RecoveryError::Files)?;
         marked.sums().healer().set_source(Some(source));
         let opened = BaseDatabase::open(marked.sums()).map(drop);
-        // The index would hide the unmarked frames from another program.
+        // The WAL index would hide from another program the frames that follow the checkpoint
+        // record.
         wal_index::reset(&database).map_err(RecoveryError::Files)?;
         match opened {
             Err(fault) if fault.kind == FaultKind::Damaged => {
                 Err(OpenError::Fault { database, fault })
             }
-            // The rest of the recovery may end other faults, such as a full disk.
+            // The rest of the recovery may resolve other faults, such as a full disk.
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -153,7 +165,7 @@ impl StateMachine {
         self.replace_next(self.standing_after(id, stamp), stamp, file, &WriteSender::default())
     }
 
-    /// Like `replace`, with the position `after` the next entry.
+    /// Like `replace`, but accepts the applied state `after` the entry, which must be the next one.
     pub(crate) fn replace_next(
         &mut self,
         after: Standing,
@@ -170,15 +182,15 @@ impl StateMachine {
         Ok(replaced.map_err(|error| error.to_string()))
     }
 
-    /// Like `replace`, for a load that may lie any number of entries ahead. A rejected file leaves
-    /// the position in the log as it is.
+    /// Like `replace`, for an entry that may lie any number of entries ahead. A rejected file
+    /// leaves the position in the log unchanged.
     pub(crate) fn replace_as(
         &mut self,
         mut after: Standing,
         file: &Path,
         sender: &WriteSender,
     ) -> Result<Result<(), LoadError>, Fault> {
-        // All nodes now have identical files, so a new chain can start.
+        // All nodes now have identical files, so a new checksum chain can start.
         after.chain = Some(ChainChecksum::begun_by(after.applied).0);
         let old = self.checkpoint(UNDO_TIMEOUT)?;
         self.record_load(file, &after, sender);
@@ -193,7 +205,7 @@ impl StateMachine {
         }
     }
 
-    /// The position after an entry that changes data.
+    /// The applied state after an entry that changes data.
     pub(crate) fn standing_after(&self, id: EntryId, stamp: Stamp) -> Standing {
         self.standing.clone().after_change(id, stamp)
     }
@@ -204,17 +216,18 @@ impl StateMachine {
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
         self.cut_write_back()?;
-        // A repair at the same entry keeps the past.
+        // Save the undo log, which stays valid if the snapshot is a repair at the same entry.
         self.save_past();
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
             .map_err(|error| error.fault())?;
         self.switch_to(&path, standing)
     }
 
-    /// Switches to the file that the mark now names.
+    /// Switches to the file that the checkpoint record now refers to.
     pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
         (self.standing, self.drafting, self.write_back.pending_mark) = (standing, None, None);
-        // The mark no longer names the old database, so a failure here needs a restart.
+        // The checkpoint record no longer refers to the old database, so a failure here needs a
+        // restart.
         let base = BaseDatabase::open(self.marked.sums())
             .map_err(|fault| Fault { needs_restart: true, ..fault })?;
         base.cache.publish(|version| version.last_change = self.standing.changed.index);
@@ -240,7 +253,7 @@ impl StateMachine {
         self.standing.set_membership(&membership);
     }
 
-    /// Records the leadership that the next entry begins.
+    /// Records the id of the leadership that starts with the next entry.
     pub(crate) fn begin_leadership(
         &mut self,
         noop: EntryId,
@@ -258,15 +271,17 @@ impl StateMachine {
         self.standing.begins_log = false;
     }
 
-    /// Copies all changes into the main file as far as readers allow, and updates the mark. Waits
-    /// up to `timeout` for readers so that the WAL can restart. The mark stays valid on error.
+    /// Copies all changes into the main file as far as readers allow, and updates the checkpoint
+    /// record. Waits up to `timeout` for readers so that the WAL can restart. The record stays
+    /// valid on error.
     pub fn checkpoint(&mut self, timeout: Duration) -> Result<Checkpoint, Fault> {
         self.checkpoint_with(timeout, &mut || ())
     }
 
-    /// Opens a snapshot at the last applied entry. It waits for no flush and no checkpoint.
+    /// Opens a snapshot at the last applied entry, without waiting for a flush or a checkpoint.
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
-        // The local past is read from a snapshot.
+        // Historical states are built from a snapshot and the undo log, so write out the pending
+        // undo records.
         self.past.end_block();
         Ok(self.pin_version(connection))
     }
@@ -281,7 +296,7 @@ impl StateMachine {
         connection.pin_version(version, self.standing.clone(), &self.pins)
     }
 
-    /// Whether a read has met a damaged page since the last call.
+    /// Whether a read has found a damaged page since the last call.
     pub fn take_alarm(&self) -> bool {
         self.marked.sums().healer().take_new_damage()
     }
@@ -308,7 +323,7 @@ impl StateMachine {
         self.on_base(|writer| connection::pragmas(writer))
     }
 
-    /// The folder of the database.
+    /// The directory of the database.
     pub fn folder(&self) -> &Path {
         self.marked.folder()
     }
@@ -340,7 +355,8 @@ impl StateMachine {
         self.interrupter.clone()
     }
 
-    /// Flushes the cache, and runs `work` on the files. It must not write.
+    /// Flushes the cache, and runs `work` on a connection to the database files. `work` must not
+    /// write.
     pub(super) fn on_base<T>(
         &mut self,
         work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>,
@@ -352,7 +368,7 @@ impl StateMachine {
         self.base.with_connection(work).map_err(|error| Fault::of(&error))
     }
 
-    /// Asserts that `id` is exactly `place` entries after the last applied one.
+    /// Asserts that `id` is exactly `offset` entries after the last applied one.
     pub(super) fn assert_follows(&self, id: EntryId, place: u64) {
         let applied = self.standing.applied.index;
         assert!(
@@ -362,7 +378,7 @@ impl StateMachine {
         );
     }
 
-    /// Passes an entry that holds no pages.
+    /// Advances the applied state and the undo log past an entry that holds no pages.
     pub(super) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
         self.standing.advance(id, stamp, changes);
         self.past.begin_entries(self.standing.clock);
@@ -372,7 +388,7 @@ impl StateMachine {
 }
 
 impl Standing {
-    /// Moves on to the entry `id`, which `changes` data or not.
+    /// Advances to the entry `id`. `changes` is whether that entry changes data.
     pub(crate) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
         self.applied = id;
         if changes {
@@ -402,8 +418,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the database is damaged. An unreadable mark does not count, because a later release
-    /// may have written it.
+    /// Whether the database is damaged. An unreadable checkpoint record does not count, because a
+    /// later release may have written it.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Recovery(RecoveryError::Files(error)) => durable::is_bad_block(error),
@@ -412,7 +428,7 @@ impl OpenError {
         }
     }
 
-    /// What is wrong, without the advice.
+    /// The description of the error, without the suggested remedy.
     pub(crate) fn cause(&self) -> String {
         match self {
             Self::Recovery(RecoveryError::Changed { database, how }) => {
@@ -471,7 +487,8 @@ mod tests {
         if tasks.is_empty() { Ok(()) } else { machine.apply(&tasks).map(drop) }
     }
 
-    /// A checkpoint may run on a full disk to free space. Its mark must match the files exactly.
+    /// A checkpoint may run on a full disk to free space. Its checkpoint record must match the
+    /// files exactly.
     #[test]
     fn a_checkpoint_amid_a_fault_does_not_have_entries_applied_twice() {
         let batches = [

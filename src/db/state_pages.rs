@@ -1,4 +1,5 @@
-//! One state of a database, as its pages.
+//! Read access to the pages of one fixed state of a database, wherever they are stored.
+//! `db::virtual_file` presents such a state to SQLite as a database file.
 
 use std::io;
 
@@ -9,10 +10,11 @@ use crate::storage::checked_file::CheckedFile;
 pub(crate) trait StatePages: Send + Sync {
     fn page_bytes(&self) -> u32;
 
-    /// How many pages it has; at least 1.
+    /// The number of pages, which is at least 1.
     fn pages(&self) -> u32;
 
-    /// Fills `into` with one whole page, counted from 1. A page is exact, or the call fails.
+    /// Fills `into` with one whole page, counted from 1. The call fails rather than return a wrong
+    /// page.
     fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()>;
 }
 

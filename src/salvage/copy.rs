@@ -1,4 +1,13 @@
-//! Copies the schema and the rows of a damaged database into a new file.
+//! Copies the schema and the readable rows of a damaged database into a new file.
+//!
+//! Tables are created and filled first, then indexes, views and virtual tables, and triggers last
+//! so that they do not fire. Each table first receives the rows that its root page still leads to.
+//! If an interior page or part of the schema is lost, the *orphans* (subtrees that no root leads
+//! to) are then examined. An orphan's rows are adopted by a table only if they are live and no
+//! other table could have lost them.
+//!
+//! Readable rows that cannot be assigned or inserted are *strays*, and go into the table
+//! `lost_and_found`. Every loss is described in a sentence for the user.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -18,19 +27,22 @@ use crate::db::header::{DatabaseHeader, TextEncoding};
 use crate::db::state_pages::StatePages;
 use crate::db::untrusted::harden;
 
-/// The table for rows that cannot go into their own. `.recover` of `sqlite3` has the same name.
+/// The table for rows that cannot be put into their own table. The `.recover` command of `sqlite3`
+/// uses the same name.
 const STRAYS: &str = "lost_and_found";
 
 /// SQLite creates this table itself.
 const SEQUENCES: &str = "sqlite_sequence";
 
-/// The most losses that are listed for one table. The others are counted.
+/// The maximum number of losses that are listed for one table. Further losses are only counted.
 const LISTED_MAX: usize = 100;
 
 /// SQLite instructions between cancellation checks: a few milliseconds of work.
 const WATCH_INSTRUCTIONS: i32 = 100_000;
 
-/// Writes the new file `path`. Returns a sentence for each loss, so none if it has all the data.
+/// Writes the salvaged database to the new file `path`. Returns a sentence for each loss, so an
+/// empty list means that all data was recovered. The copy is cancelled when `should_continue`
+/// returns false.
 pub(crate) fn copy_rows(
     state: &Arc<dyn StatePages>,
     path: &Path,
@@ -70,7 +82,8 @@ pub(crate) fn copy_rows(
     Ok(copy.losses)
 }
 
-/// The pragmas that give a new file the settings in the header (fileformat2.html, section 1.3).
+/// Returns the pragmas that give a new file the settings in the old file's header (see SQLite's
+/// `fileformat2.html`, section 1.3), or `None` if the header cannot be read.
 fn header_pragmas(state: &dyn StatePages) -> Option<String> {
     let mut first = vec![0; state.page_bytes() as usize];
     state.read(1, &mut first).ok()?;
@@ -101,7 +114,7 @@ struct RowCopy<'s> {
 struct SalvagedTree<'r> {
     record: &'r SchemaRecord,
     remains: TreeRemains,
-    /// `None` if it could not be created.
+    /// `None` if the table or index could not be created in the new file.
     layout: Option<RecordLayout>,
     tally: RowTally,
 }
@@ -109,10 +122,12 @@ struct SalvagedTree<'r> {
 #[derive(Default)]
 struct RowTally {
     saved: u64,
-    /// Those of `saved` that were below a lost page.
+    /// How many of the `saved` rows came from orphans.
     adopted: u64,
-    /// The first losses, each with its page.
+    /// The first `LISTED_MAX` losses, each as a page and the range of row ids that it may have
+    /// held.
     lost: Vec<(u32, RowidRange)>,
+    /// The number of further losses.
     unlisted: u64,
 }
 
@@ -138,7 +153,8 @@ impl RowCopy<'_> {
         Ok(())
     }
 
-    /// A restore accepts rows whose parent is lost, so nothing else would report them.
+    /// Reports rows whose foreign key parent is lost. A restore accepts such rows, so nothing else
+    /// would report them.
     fn check_foreign_keys(&mut self, schema: &[SchemaRecord]) -> rusqlite::Result<()> {
         const COUNT: &str = "SELECT count(*) FROM temp.pragma_foreign_key_check(?1, 'main')";
         for SchemaRecord { name, .. } in schema.iter().filter(|it| it.is_stored_table()) {
@@ -167,7 +183,8 @@ impl RowCopy<'_> {
         let mut trees = Vec::new();
         for record in schema.iter().filter(|it| it.root > 0) {
             let (remains, layout) = (self.survey.walk(record.root)?, self.layout_of(record)?);
-            // An INSERT would add a second row to the sequences.
+            // Fill `sqlite_sequence` first. Otherwise an INSERT into an AUTOINCREMENT table would
+            // create a counter row, and the copy would add a second one.
             let at = if record.name == SEQUENCES { 0 } else { trees.len() };
             trees.insert(at, SalvagedTree { record, remains, layout, tally: RowTally::default() });
         }
@@ -186,7 +203,8 @@ impl RowCopy<'_> {
         Ok(trees)
     }
 
-    /// An index is created only for a moment, because it is built faster after the rows.
+    /// Reads the record layout of a table or an index. An index is created only briefly for this
+    /// purpose, because it is faster to build it after the rows are inserted.
     fn layout_of(&self, record: &SchemaRecord) -> rusqlite::Result<Option<RecordLayout>> {
         let is_created = record.kind == "index" && objection(self.define(record))?.is_none();
         let layout = RecordLayout::of(&self.connection, &record.name)?;
@@ -197,7 +215,8 @@ impl RowCopy<'_> {
         Ok(layout)
     }
 
-    /// Copies the rows that the root of a table leads to, or those of an `orphan`.
+    /// Copies rows into a table: those of `orphan` if it is given, and otherwise those that the
+    /// table's root leads to.
     fn fill(
         &self,
         tree: &mut SalvagedTree<'_>,
@@ -205,7 +224,7 @@ impl RowCopy<'_> {
     ) -> Result<(), SalvageError> {
         let SalvagedTree { record: table, remains, layout, tally } = tree;
         let (part, name, mut kept) = (orphan.unwrap_or(remains), quote_name(&table.name), None);
-        // The gaps of an orphan lie within one of its table.
+        // The gaps of an orphan lie within a gap of its table, which is already recorded.
         if orphan.is_none() {
             part.gaps.iter().for_each(|gap| tally.lose(gap.page, gap.rowids));
         }
@@ -224,7 +243,8 @@ impl RowCopy<'_> {
         })
     }
 
-    /// Gives the rows of a live orphan to its table, if only one can have lost it.
+    /// Copies the rows of an orphan into the only table that can have lost them, or else into the
+    /// table of strays. `is_live` is false if the orphan may consist of free pages.
     fn place(
         &self,
         orphan: &TreeRemains,
@@ -242,7 +262,7 @@ impl RowCopy<'_> {
         if self.is_schema_whole {
             match &mut owners[..] {
                 [owner] if has_table && is_live => return self.fill(owner, Some(orphan)),
-                // It is free, or a part of what is built anew.
+                // The orphan is free space, or part of an index or table that is rebuilt anyway.
                 owners if !has_table && (!owners.is_empty() || !is_live) => return Ok(()),
                 _ => {}
             }
@@ -293,7 +313,7 @@ impl RowTally {
     }
 }
 
-/// The table [`STRAYS`], which is created for its first row.
+/// The table [`STRAYS`], which is created when its first row is added.
 #[derive(Default)]
 struct StrayTable {
     name: String,
@@ -303,6 +323,7 @@ struct StrayTable {
 }
 
 impl StrayTable {
+    /// Chooses a table name that is not used in `schema`.
     fn beside(schema: &[SchemaRecord]) -> Self {
         let mut name = STRAYS.to_owned();
         while schema.iter().any(|record| record.name.eq_ignore_ascii_case(&name)) {
@@ -317,7 +338,7 @@ impl StrayTable {
         (candidates, tree, is_live): (&str, u32, bool),
         record: &FoundRecord<'_>,
     ) -> rusqlite::Result<()> {
-        /// SQLite allows 2,000 columns, and five say where the row is from.
+        /// SQLite allows 2,000 columns, of which five describe where the row came from.
         const VALUES_MAX: usize = 1995;
         let Some(values) = record.values.filter(|it| it.len() <= VALUES_MAX) else { return Ok(()) };
         let name = &self.name;

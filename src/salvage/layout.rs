@@ -1,19 +1,24 @@
-//! How a table or an index stores its rows (SQLite: fileformat2.html, sections 2.3 to 2.5).
+//! Describes how a table or an index stores its rows as records (see SQLite's `fileformat2.html`,
+//! sections 2.3 to 2.5).
+//!
+//! The salvage of a damaged database reads raw records from pages. It uses a `RecordLayout` to
+//! decide whether a record can belong to a table, and to map the record's fields to the columns of
+//! an INSERT. The layout is read from the new database, after the table was created there.
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 
-/// The fields of an index, or of a table without row ids. Other tables have none here.
+/// Lists the fields of an index or of a WITHOUT ROWID table. It returns no rows for other tables.
 const INDEX_FIELDS: &str = "SELECT cid FROM temp.pragma_index_xinfo(?1, 'main') ORDER BY seqno";
 
-/// The stored columns. A primary key without an index is the row id.
+/// Lists the stored columns. A primary key that has no index is an alias of the row id.
 const COLUMNS: &str = r#"SELECT cid, format('"%w"', name), hidden = 3,
         pk AND NOT EXISTS(SELECT 1 FROM temp.pragma_index_list(?1, 'main') WHERE origin = 'pk'),
         type NOT LIKE '%INT%' AND (type LIKE '%CHAR%' OR type LIKE '%CLOB%' OR type LIKE '%TEXT%'),
         "notnull", pk OR hidden = 3 OR ("notnull" AND dflt_value IS NULL)
     FROM temp.pragma_table_xinfo(?1, 'main') WHERE hidden != 2"#;
 
-/// A column with the same name hides a name of the row id.
+/// Lists the aliases of the row id that are not shadowed by a column of the same name.
 const ROWID: &str = "SELECT column1 FROM (VALUES('rowid'), ('_rowid_'), ('oid'))
     WHERE column1 NOT IN (SELECT lower(name) FROM temp.pragma_table_xinfo(?1, 'main'))";
 
@@ -25,18 +30,18 @@ pub(super) struct RecordLayout {
 
 #[derive(Clone, Default)]
 struct StoredField {
-    /// In quotes.
+    /// The quoted column name.
     name: String,
     is_generated: bool,
-    /// The record has NULL in its place.
+    /// Whether the column is an alias of the row id, in which case the record stores NULL for it.
     is_rowid: bool,
     is_text: bool,
     is_not_null: bool,
-    /// `ADD COLUMN` cannot have added it, so every record has it.
+    /// Whether `ADD COLUMN` cannot have added this field, so that every record must contain it.
     is_original: bool,
 }
 
-/// The last INSERT, and the number of fields that it is for.
+/// The most recently prepared INSERT, and the number of record fields that it was prepared for.
 pub(super) type KeptInsert<'c> = Option<(usize, CachedStatement<'c>)>;
 
 impl RecordLayout {
@@ -65,12 +70,14 @@ impl RecordLayout {
         Ok((!fields.is_empty()).then_some(Self { fields, has_rowids: true, rowid_name }))
     }
 
-    /// Whether the record has a place for each of its values.
+    /// Whether the record is of the right kind (with or without a row id), and has no more values
+    /// than the layout has fields.
     pub(super) fn has_room_for(&self, rowid: Option<i64>, values: &[ValueRef<'_>]) -> bool {
         self.has_rowids == rowid.is_some() && values.len() <= self.fields.len()
     }
 
-    /// Whether SQLite can have stored this record here.
+    /// Whether SQLite can have stored this record in this table or index, judging by the types of
+    /// its values.
     pub(super) fn admits(&self, rowid: Option<i64>, values: &[ValueRef<'_>]) -> bool {
         let fits = |(at, field): (usize, &StoredField)| match values.get(at) {
             None => !field.is_original,

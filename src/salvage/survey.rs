@@ -1,7 +1,13 @@
-//! Finds the pages of each b-tree, the gaps that lost pages leave, and the orphans below those.
+//! Surveys the pages of a damaged database: which pages each b-tree still has, and what is missing.
 //!
-//! SQLite frees a page without writing it. So a page that no tree reaches holds live rows only if
-//! the whole free list can be read, and lacks it.
+//! A walk from a root *claims* each valid page that it reaches, so that no page is used twice.
+//! Where a page is lost or malformed, the walk records a *gap* with the range of row ids that
+//! belongs there. The b-tree pages that no walk has claimed are *orphans*; they include the
+//! descendants of lost interior pages.
+//!
+//! SQLite frees a page without writing it, so a free page can look like an orphan and contain
+//! deleted rows. An orphan's rows therefore count as live only if the whole free list can be read
+//! and does not contain the page.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +31,7 @@ pub(super) const STATISTICS: [&str; 2] = ["sqlite_stat1", "sqlite_stat4"];
 /// The shadow tables that hold a full-text index, and neither its text nor its settings.
 const FULL_TEXT_INDEX: [&str; 5] = ["data", "idx", "docsize", "segments", "segdir"];
 
-/// Why a salvage has failed. Damage is never the reason.
+/// An error that aborts a salvage. Damage to the database is never such an error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SalvageError {
     #[error(transparent)]
@@ -36,21 +42,22 @@ pub(crate) enum SalvageError {
 
 pub(super) struct PageSurvey<'s> {
     reader: BtreeReader<'s>,
-    /// Whether a walk has taken the page with this number.
+    /// For each page number, whether a walk or the free list has claimed the page.
     taken: Vec<bool>,
 }
 
-/// What is left of a b-tree, or of a part of one.
+/// What is left of a b-tree or of a subtree.
 #[derive(Default)]
 pub(super) struct TreeRemains {
     pub(super) root: u32,
     pub(super) pages: Vec<u32>,
     pub(super) gaps: Vec<TreeGap>,
-    /// All leaves are equally deep.
+    /// The depth of the leaves, if one was found. All leaves of a b-tree have the same depth.
     leaf_depth: Option<usize>,
 }
 
-/// The place of a lost page.
+/// A position in a b-tree: the expected page, its range of row ids and its depth. It is recorded as
+/// a gap if that page is lost.
 pub(super) struct TreeGap {
     pub(super) page: u32,
     pub(super) rowids: RowidRange,
@@ -68,13 +75,14 @@ pub(super) struct SchemaRecord {
 pub(super) struct FoundRecord<'r> {
     pub(super) page: u32,
     pub(super) rowid: Option<i64>,
-    /// With text in UTF-8. `None` if a part of the record is lost.
+    /// The values, with text converted to UTF-8. `None` if part of the record is lost.
     pub(super) values: Option<&'r [ValueRef<'r>]>,
 }
 
 type RecordVisitor<'v> = &'v mut dyn FnMut(&FoundRecord<'_>) -> Result<(), SalvageError>;
 
-/// Whether no lost page belongs to the schema or to a table that cannot be computed again.
+/// Whether a salvage would recover every row: no lost page belongs to the schema or to a table that
+/// cannot be recomputed.
 pub(crate) fn has_all_rows(state: &Arc<dyn StatePages>) -> Result<bool, SalvageError> {
     let mut survey = PageSurvey::open(state)?;
     let (schema, mut has_all) = survey.schema()?;
@@ -98,7 +106,7 @@ impl<'s> PageSurvey<'s> {
         Ok(Self { reader, taken: vec![false; state.pages() as usize + 1] })
     }
 
-    /// Returns the rows of the schema, and whether those are all.
+    /// Returns the readable rows of the schema table, and whether the schema is complete.
     pub(super) fn schema(&mut self) -> Result<(Vec<SchemaRecord>, bool), SalvageError> {
         let tree = self.walk(1)?;
         let (mut schema, mut is_whole) = (Vec::new(), tree.gaps.is_empty());
@@ -111,7 +119,7 @@ impl<'s> PageSurvey<'s> {
         Ok((schema, is_whole))
     }
 
-    /// Takes the pages that `root` leads to, in the order of their keys.
+    /// Walks the tree at `root`, and claims its pages in key order.
     pub(super) fn walk(&mut self, root: u32) -> io::Result<TreeRemains> {
         let mut tree = TreeRemains { root, ..TreeRemains::default() };
         let mut open = vec![TreeGap { page: root, rowids: ALL_ROWIDS, depth: 0 }];
@@ -131,7 +139,8 @@ impl<'s> PageSurvey<'s> {
         Ok(tree)
     }
 
-    /// Takes the pages of the free list, and returns whether it could be read to its end.
+    /// Claims the pages of the free list. Returns whether the list is valid and could be read to
+    /// its end.
     pub(super) fn take_free(&mut self) -> io::Result<bool> {
         let mut is_sound = true;
         let read = self.reader.visit_free(&mut |page| {
@@ -142,7 +151,8 @@ impl<'s> PageSurvey<'s> {
         Ok(unless_lost(read)?.is_some() && is_sound)
     }
 
-    /// The b-tree pages that no walk has taken. Those without a parent among them come first.
+    /// Returns the b-tree pages that no walk has claimed. Pages without a parent among them come
+    /// first, so that walks start at the top of each subtree.
     pub(super) fn orphans(&self) -> io::Result<Vec<u32>> {
         let (mut orphans, mut has_parent) = (Vec::new(), vec![false; self.taken.len()]);
         for number in 2..=self.reader.state.pages() {
@@ -166,7 +176,7 @@ impl<'s> PageSurvey<'s> {
         unless_lost(self.reader.page(number))
     }
 
-    /// Visits the records of a tree. One at a time is in memory.
+    /// Visits the records of a tree. Only one record is in memory at a time.
     pub(super) fn records(
         &self,
         tree: &TreeRemains,
@@ -187,7 +197,7 @@ impl<'s> PageSurvey<'s> {
         Ok(())
     }
 
-    /// `texts` keeps the texts that had to be converted.
+    /// Decodes a record. `texts` owns the strings that had to be converted to UTF-8.
     fn decode<'b>(
         &self,
         bytes: &'b [u8],
@@ -208,7 +218,7 @@ impl<'s> PageSurvey<'s> {
 }
 
 impl TreeRemains {
-    /// The gaps whose page may have had children.
+    /// The gaps whose lost page may have been an interior page, and so may have left orphans.
     pub(super) fn inner_gaps(&self) -> impl Iterator<Item = &TreeGap> {
         self.gaps.iter().filter(|gap| self.leaf_depth != Some(gap.depth))
     }
@@ -219,7 +229,8 @@ impl TreeGap {
         (self.rowids.0..=self.rowids.1).contains(&rowid)
     }
 
-    /// Returns the places of the children of `page`, if it fits into this place.
+    /// Returns the positions of the children of `page`, or `None` if the page is malformed or does
+    /// not belong at this position.
     fn children_in(&self, page: &BtreePage) -> Option<Vec<Self>> {
         let (keys, cells) = (page.dividers().ok()?, page.cells().ok()?);
         let mut rowids = cells.iter().filter_map(|cell| cell.rowid);
@@ -250,8 +261,9 @@ impl SchemaRecord {
         self.kind == "table" && self.root > 0
     }
 
-    /// Whether the rows of this table follow from other tables. Those of a full-text index with
-    /// external content do not, because it may cover only a part of that content.
+    /// Whether the rows of this table can be recomputed from other tables, as for statistics and
+    /// full-text indexes. A full-text index with external content cannot, because it may cover only
+    /// part of that content.
     pub(super) fn is_derived(&self, schema: &[Self]) -> bool {
         let Some((owner, suffix)) = self.name.rsplit_once('_') else { return false };
         if !FULL_TEXT_INDEX.contains(&suffix) {
@@ -265,7 +277,7 @@ impl SchemaRecord {
     }
 }
 
-/// Returns `None` for a page that is lost or malformed.
+/// Converts the error for a lost or malformed page into `None`. Other I/O errors remain errors.
 fn unless_lost<T>(read: Result<T, BtreeError>) -> io::Result<Option<T>> {
     match read {
         Err(BtreeError::Read(error)) if error.kind() != io::ErrorKind::InvalidData => Err(error),
@@ -273,7 +285,8 @@ fn unless_lost<T>(read: Result<T, BtreeError>) -> io::Result<Option<T>> {
     }
 }
 
-/// Returns SQLite's objection to a statement. A failure of the machine stays an error.
+/// Returns SQLite's error message if it rejected a statement, and `None` if the statement
+/// succeeded. Cancellation and failures of the host, such as a full disk, remain errors.
 pub(super) fn objection<T>(ran: rusqlite::Result<T>) -> rusqlite::Result<Option<String>> {
     use rusqlite::ErrorCode::{
         CannotOpen, DiskFull, OperationInterrupted, OutOfMemory, SystemIoFailure,

@@ -1,4 +1,5 @@
-//! Loses pages of databases that plain SQLite has written, and compares the rows with theirs.
+//! Salvages databases written by plain SQLite with some pages made unreadable, and compares the
+//! recovered rows with the original ones.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -34,6 +35,7 @@ const TABLES: &str = "
 
 const ROWS: [&str; 3] = ["* FROM plain", "* FROM keyed", "oid, * FROM loose"];
 
+/// The bytes of a database file, and the numbers of the pages that fail to read.
 struct LossyPages(Vec<u8>, Vec<u32>);
 
 impl StatePages for LossyPages {
@@ -90,7 +92,7 @@ impl SoundDatabase {
     }
 }
 
-/// A missing table has no rows.
+/// Runs each query, and returns all rows as text. A missing table yields no rows.
 fn rows(connection: &Connection, queries: &[&str]) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for query in queries {

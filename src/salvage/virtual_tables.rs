@@ -1,7 +1,10 @@
-//! Adds the virtual tables to a file that has their shadow tables already.
+//! Adds the virtual tables to a salvaged database, after their shadow tables have been copied as
+//! ordinary tables.
 //!
-//! One that has lost rows there is built anew. If that fails, its shadow tables stay as ordinary
-//! tables, so that the file is sound and keeps what they hold.
+//! Each definition is inserted directly into `sqlite_schema`, because `CREATE VIRTUAL TABLE` would
+//! try to create the shadow tables again. A virtual table whose shadow tables or content have lost
+//! rows is rebuilt. If that fails, the virtual table is omitted and its shadow tables remain as
+//! ordinary tables, so that the file is valid and keeps their data.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -10,7 +13,8 @@ use super::survey::{SchemaRecord, objection};
 use crate::db::dump::literal::quote_name;
 use crate::db::dump::{RowStorage, VirtualModule, quote};
 
-/// Returns a sentence for each virtual table that may have lost rows with a `damaged` table.
+/// Adds all virtual tables in `schema`. `damaged` lists the ordinary and shadow tables that have
+/// lost rows. Returns a sentence for each virtual table that may have lost rows as a result.
 pub(super) fn add(
     connection: &Connection,
     schema: &[SchemaRecord],
@@ -19,7 +23,7 @@ pub(super) fn add(
 ) -> rusqlite::Result<Vec<String>> {
     let is_damaged = |table: &str| damaged.iter().any(|it| it.name.eq_ignore_ascii_case(table));
     let lacks_rows = !is_schema_whole || damaged.iter().any(|it| !it.is_derived(schema));
-    // A view may show any table.
+    // A view may select from any table, so any lost row may affect it.
     let is_view = |name: &str| {
         schema.iter().any(|it| it.kind == "view" && it.name.eq_ignore_ascii_case(name))
     };
@@ -42,7 +46,8 @@ pub(super) fn add(
         }
         let rebuilt = match module.name.as_str() {
             "fts3" | "fts4" | "fts5" => rebuild_full_text(connection, name, &module),
-            // Auxiliary columns are stored with the ids, and would become NULL.
+            // Auxiliary columns are stored in the damaged `_rowid` table, so a rebuild would set
+            // them to NULL. Fail instead.
             _ if is_damaged(&format!("{name}_rowid"))
                 && (module.name == "geopoly" || table.sql.contains('+')) =>
             {
@@ -84,7 +89,8 @@ fn rebuild_full_text(
     let [table, config, index] =
         ["", "_config", "_data"].map(|suffix| quote_name(&format!("{name}{suffix}")));
     if module.name == "fts5" {
-        // It does not open without its version and its structure record, here an empty one.
+        // An FTS5 table does not open without its version and its structure record, so supply the
+        // version and an empty structure record if they are lost.
         connection.execute_batch(&format!(
             "INSERT OR IGNORE INTO {config} VALUES('version', 4);
              INSERT OR IGNORE INTO {index} VALUES(10, zeroblob(7))"
@@ -93,12 +99,13 @@ fn rebuild_full_text(
     connection.execute_batch(&format!("INSERT INTO {table}({table}) VALUES('rebuild')"))
 }
 
-/// A row is found by its id if its leaf is left, or by a scan if no node is lost.
+/// Recreates an R-Tree table from its readable rows. A row is found by its id if its leaf node has
+/// survived, or by a scan if no node is lost.
 fn rebuild_r_tree(connection: &Connection, table: &SchemaRecord) -> rusqlite::Result<()> {
     let [name, ids, nodes] =
         ["", "_rowid", "_node"].map(|suffix| quote_name(&format!("{}{suffix}", table.name)));
     let columns = r#"SELECT group_concat(format('"%w"', name)) FROM temp.pragma_table_info(?1)"#;
-    // It does not open without its root, whose size is that of every node.
+    // An R-Tree does not open without its root node, which has the same size as every other node.
     connection.execute_batch(&format!(
         "INSERT OR IGNORE INTO {nodes} SELECT 1, zeroblob(length(data)) FROM {nodes} LIMIT 1"
     ))?;

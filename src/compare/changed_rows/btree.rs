@@ -1,4 +1,9 @@
-//! Reads the b-tree pages, overflow pages and free list of a state (SQLite: fileformat2.html).
+//! Reads b-tree pages, overflow pages and the free list directly from the pages of a database
+//! state, without SQLite. The format is described in SQLite's `fileformat2.html`.
+//!
+//! `compare::changed_rows` uses this reader to find the rows on changed pages, and `salvage` uses
+//! it to read damaged databases. The input may therefore be malformed: a bad offset or a cycle of
+//! pages results in an error, not in a panic or an endless loop.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,10 +17,10 @@ use crate::db::state_pages::StatePages;
 /// Header offset of the first trunk page of the free list.
 const FREE_LIST_AT: usize = 32;
 
-/// Header offset of the largest root page. It is 0 without `auto_vacuum`.
+/// Header offset of the number of the largest root page, which is 0 without `auto_vacuum`.
 const LARGEST_ROOT_AT: usize = 52;
 
-/// The first byte of a b-tree page.
+/// The page types, as stored in the first byte of a b-tree page's header.
 const INDEX_INTERIOR: u8 = 2;
 const TABLE_INTERIOR: u8 = 5;
 const INDEX_LEAF: u8 = 10;
@@ -23,7 +28,8 @@ const TABLE_LEAF: u8 = 13;
 
 pub(crate) enum BtreeError {
     Read(io::Error),
-    /// The pages are malformed or too many. Only SQLite can compare them.
+    /// The pages are malformed, or there are too many of them. The caller must fall back to
+    /// comparing the states with SQL.
     Unusual,
 }
 
@@ -34,7 +40,7 @@ pub(crate) struct BtreeReader<'s> {
     pub(crate) encoding: TextEncoding,
     pages: u32,
     page_bytes: u32,
-    /// Bytes of a page without the reserved ones.
+    /// The page size minus the reserved bytes at the end of each page.
     usable: u32,
     first_trunk: u32,
     has_pointer_maps: bool,
@@ -43,14 +49,14 @@ pub(crate) struct BtreeReader<'s> {
 pub(crate) struct BtreePage {
     pub(super) number: u32,
     bytes: Vec<u8>,
-    /// Where its header begins.
+    /// The offset of the b-tree header, which follows the database header on page 1.
     start: usize,
 }
 
-/// A row, or an entry of an index.
+/// A table row or an index entry.
 pub(crate) struct BtreeCell<'p> {
     pub(crate) rowid: Option<i64>,
-    /// The beginning of its record.
+    /// The first part of the record, which is stored on the b-tree page itself.
     pub(crate) local: &'p [u8],
     overflow_bytes: usize,
     first_overflow: u32,
@@ -75,7 +81,8 @@ impl<'s> BtreeReader<'s> {
         })
     }
 
-    /// For a state whose page 1 is lost. It assumes SQLite's defaults, and has no free list to read.
+    /// Creates a reader for a state whose page 1 is lost. The reader assumes SQLite's default
+    /// settings, and fails if it is asked to read the free list.
     pub(crate) fn without_header(state: &'s Arc<dyn StatePages>) -> Self {
         Self {
             state,
@@ -88,13 +95,14 @@ impl<'s> BtreeReader<'s> {
         }
     }
 
-    /// Whether equal bytes mean the same in both states.
+    /// Whether both states have the same page size, usable size and text encoding, so that equal
+    /// bytes mean the same in both.
     pub(super) fn has_layout_of(&self, other: &Self) -> bool {
         let layout = |it: &Self| (it.page_bytes, it.usable, it.encoding);
         layout(self) == layout(other)
     }
 
-    /// Whether the page exists, and is neither the one with the lock byte nor a pointer map.
+    /// Whether the page exists and is neither the lock-byte page nor a pointer map page.
     pub(super) fn may_hold_rows(&self, page: u32) -> bool {
         let unused = LOCK_BYTE / self.page_bytes + 1;
         let is_map = |page: u32| self.has_pointer_maps && page % (self.usable / 5 + 1) == 2;
@@ -102,7 +110,7 @@ impl<'s> BtreeReader<'s> {
         (1..=self.pages).contains(&page) && page != unused && !is_map(page) && !is_moved_map
     }
 
-    /// Takes the pages of the free list out of `pages`.
+    /// Removes the pages of the free list from `pages`.
     pub(super) fn remove_free(&self, pages: &mut BTreeSet<u32>) -> Result<(), BtreeError> {
         self.visit_free(&mut |page| {
             pages.remove(&page);
@@ -110,7 +118,8 @@ impl<'s> BtreeReader<'s> {
         })
     }
 
-    /// Visits the pages of the free list. It ends at the first trunk for which `visit` is false.
+    /// Visits the trunk and leaf pages of the free list. The traversal stops when `visit` returns
+    /// false for a trunk page; the result for a leaf page is ignored.
     pub(crate) fn visit_free(&self, visit: &mut dyn FnMut(u32) -> bool) -> Result<(), BtreeError> {
         let mut trunk = self.first_trunk;
         for _ in 0..self.pages {
@@ -133,7 +142,8 @@ impl<'s> BtreeReader<'s> {
         if is_known { Ok(page) } else { Err(Unusual) }
     }
 
-    /// The levels of interior pages in a tree. All its leaves are equally deep.
+    /// Returns the number of interior levels in the tree rooted at page `number`. Following one
+    /// path is enough, because all leaves have the same depth.
     pub(super) fn height(&self, mut number: u32) -> Result<usize, BtreeError> {
         for height in 0..DEPTH_MAX {
             let page = self.page(number)?;
@@ -208,7 +218,7 @@ impl BtreePage {
         number_at(&self.bytes, self.start + 8)
     }
 
-    /// The offsets of its cells.
+    /// Returns the cell pointer array: the big-endian offset of each cell.
     fn pointers(&self) -> Result<&[[u8; 2]], BtreeError> {
         let head = &self.bytes[self.start..];
         let count = usize::from(u16::from_be_bytes([head[3], head[4]]));
@@ -228,14 +238,15 @@ impl BtreePage {
         Ok(children)
     }
 
-    /// For an interior page of a table, the last row id that each child but the last can hold.
+    /// For an interior page of a table, returns the highest row id that each child except the last
+    /// can hold. For other pages the result is empty.
     pub(crate) fn dividers(&self) -> Result<Vec<i64>, BtreeError> {
         let pointers = if self.kind() == TABLE_INTERIOR { self.pointers()? } else { &[] };
         let key = |at: usize| take_varint(&mut self.bytes.get(at + 4..)?);
         pointers.iter().map(|at| key(u16::from_be_bytes(*at).into()).ok_or(Unusual)).collect()
     }
 
-    /// The cells with a record. The interior pages of an index have such cells too.
+    /// Returns the cells that contain a record: those of leaf pages and of interior index pages.
     pub(crate) fn cells(&self) -> Result<Vec<BtreeCell<'_>>, BtreeError> {
         let pointers = if self.kind() == TABLE_INTERIOR { &[] } else { self.pointers()? };
         let mut cells = Vec::with_capacity(pointers.len());
@@ -267,7 +278,7 @@ fn number_at(bytes: &[u8], at: usize) -> Result<u32, BtreeError> {
     }
 }
 
-/// Takes a varint of up to 64 bits from the front of `bytes`.
+/// Consumes an SQLite varint from the front of `bytes`. Returns `None` if it is truncated.
 pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<i64> {
     let mut number = 0;
     for _ in 0..8 {

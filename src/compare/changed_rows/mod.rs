@@ -1,19 +1,23 @@
-//! Finds the rows in which two states differ, from the pages in which they do.
+//! Finds the rows that differ between two states of a database, given the pages that differ.
 //!
-//! Each b-tree is walked in both states at once. A subtree that both have is skipped, unless a
-//! changed page is thought to lie in it. No page names its parent, so that comes from hints.
+//! This lets `diff` and `revert` query a few rows by key instead of scanning whole tables. Each
+//! b-tree is walked in both states in parallel, and a subtree that both states reference is skipped
+//! unless it is believed to contain a changed page. SQLite pages do not point to their parents, so
+//! that belief rests on *hints*: a remembered parent for each page, which may be missing or
+//! outdated.
 //!
-//! Wrong hints cannot give a wrong result. The highest changed page of a skipped subtree lies there
-//! in both states, so no walk meets it and no free list has it. While such a page is left, better
-//! hints are read and the walks begin again.
+//! Wrong hints cannot produce a wrong result. If a skipped subtree does contain changed pages, the
+//! topmost of them belongs to that subtree in both states, so no walk visits it and neither free
+//! list contains it. As long as a changed page is unaccounted for in this way, more pages are read
+//! to improve the hints and the walks are repeated.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `btree` | reads the cells, the overflow pages and the free list of a state |
-//! | `parents` | the hints |
-//! | `trees` | the b-trees that a schema names |
+//! | `parents` | stores and improves the hints |
+//! | `trees` | lists the b-trees in a schema |
 //! | `walk` | walks one b-tree in both states |
-//! | `rows` | the keys that differ, and the SQL that selects them |
+//! | `rows` | collects the keys that differ, and builds the SQL that selects them |
 
 pub(crate) mod btree;
 mod parents;
@@ -39,33 +43,39 @@ use crate::memory;
 pub(crate) use self::btree::take_varint;
 pub(crate) use self::rows::{ChangedRow, Presence, RowFilter, RowKey, TableRows};
 
-/// Memory for the keys of one comparison: about 50,000 row ids. With more, a scan costs little
-/// beside the work on the rows themselves.
+/// The memory limit for the keys of one comparison, enough for about 50,000 row ids. If more rows
+/// have changed, a table scan costs little compared with processing those rows.
 const KEYS_BYTES_MAX: usize = 4 << 20;
 
-/// What the smallest memory budget gives them, because a small machine also scans slowly.
+/// The lower bound of that limit under a small memory budget, because a small machine also scans
+/// tables slowly.
 const KEYS_BYTES_MIN: usize = 1 << 20;
 
-/// Compares states. It is fastest if each call begins with the second state of the last.
+/// Finds the changed rows between pairs of states. It keeps its hints and the parsed schema between
+/// calls, so it is fastest if each call's first state is the previous call's second state.
 #[derive(Default)]
 pub(crate) struct RowFinder {
     parents: PageParents,
     trees: Arc<SchemaTrees>,
-    /// Its key is random, so two records have one hash with a chance of one in 2^64.
+    /// Hashes records with a random key, so two different records collide with a probability of one
+    /// in 2^64.
     hashes: RandomState,
 }
 
 /// How the tables of two states differ.
 pub(crate) struct ChangedRows {
     pub(crate) is_schema_changed: bool,
-    /// By name in lower case.
+    /// Keyed by the table name in lower case.
     tables: BTreeMap<String, TableRows>,
     trees: Arc<SchemaTrees>,
 }
 
 impl RowFinder {
-    /// The pages that both states have must be equal unless they are in `changed`. `wants` picks
-    /// tables by their names in lower case.
+    /// Compares two states. `changed` must include every page that exists in both states and
+    /// differs between them. `wants` selects tables by their lower-case names.
+    ///
+    /// If the b-trees cannot be compared directly, the result reports a changed schema and
+    /// `TableRows::Any` for every table.
     pub(crate) fn compare(
         &mut self,
         states: [&Arc<dyn StatePages>; 2],
@@ -110,7 +120,7 @@ impl RowFinder {
             };
             tables = walk_all(&mut walk, [&first, &second], wants)?;
             readers.iter().try_for_each(|reader| reader.remove_free(&mut unmet))?;
-            // After a whole search, the rest belongs to no b-tree.
+            // After a full search the hints are exact, so any remaining pages belong to no b-tree.
             if unmet.is_empty() || *search == ParentSearch::Whole {
                 break;
             }
@@ -119,7 +129,8 @@ impl RowFinder {
     }
 }
 
-/// Walks the indexes and the other tables too, because their changed pages must be met.
+/// Walks every b-tree, and returns the changed rows of the wanted tables. Indexes and unwanted
+/// tables are walked too, because every changed page must be accounted for.
 fn walk_all(
     walk: &mut PairWalk<'_>,
     [first, second]: [&SchemaTrees; 2],
@@ -148,7 +159,7 @@ impl ChangedRows {
         self.tables.get(&table.to_ascii_lowercase()).unwrap_or(&TableRows::Any)
     }
 
-    /// The tables of which only known rows differ, by name in lower case.
+    /// Returns the lower-case name and a row filter for each table whose changed rows are known.
     pub(crate) fn filters(&self) -> impl Iterator<Item = (&str, RowFilter)> {
         self.trees.by_root.values().flatten().filter_map(|table| match self.of(&table.name) {
             TableRows::Only(rows) => Some((&*table.name, RowFilter::of_rows(&table.key, rows))),

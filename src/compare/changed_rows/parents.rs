@@ -1,35 +1,43 @@
-//! Hints at the b-tree page that leads to each page. They may be missing or outdated.
+//! Remembers the parent of each page, as a hint for finding the path to a changed page.
+//!
+//! SQLite pages do not point to their parents, but the b-tree walk in `changed_rows` must know
+//! which subtrees contain a changed page. Hints are collected from the pages that are read, and are
+//! reused for later states, so they may be missing or outdated. When a walk misses a changed page,
+//! the caller runs a more expensive `ParentSearch` and walks again. The parent of an overflow page
+//! is the b-tree page that holds its cell.
 
 use std::collections::BTreeSet;
 
 use super::btree::{BtreeError, BtreePage, BtreeReader};
 use crate::memory;
 
-/// Memory for the hints. It is enough for 64 GiB in pages of the usual size.
+/// The memory limit for the hints, enough for a 64 GiB database with the default page size.
 const HINTS_BYTES_MAX: usize = 64 << 20;
 
-/// SQLite puts the overflow pages of a new row close to its leaf. So many pages on each side cover
-/// a leaf with rows of about 100 kB.
+/// How far a nearby search looks in each direction. SQLite allocates the overflow pages of a new
+/// row close to its leaf, and this distance covers a leaf with rows of about 100 kB.
 const NEARBY_PAGES: u32 = 256;
 
-/// Which pages are read for hints.
+/// Which pages to read in order to improve the hints.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ParentSearch {
     None,
-    /// The b-tree pages around those that were not met. An UPDATE that keeps the size of a row may
-    /// change an overflow page alone.
+    /// The b-tree pages near the changed pages that the walk missed. This finds the leaf after an
+    /// UPDATE that kept the size of a row and changed only an overflow page.
     Nearby,
+    /// The interior pages of all b-trees.
     Interior,
-    /// All pages, so the hints are exact.
+    /// All b-tree and overflow pages, which makes the hints exact.
     Whole,
 }
 
-/// By page number; 0 if unknown.
+/// The parent of each page, indexed by page number; 0 if unknown.
 #[derive(Default)]
 pub(super) struct PageParents(Vec<u32>);
 
 impl PageParents {
-    /// Makes room for so many pages. Returns the searches to try, of which the last is whole.
+    /// Grows the hints to cover `pages` pages, or fails if they would exceed the memory limit.
+    /// Returns the searches to try in order, the last of which is always the full search.
     pub(super) fn prepare(&mut self, pages: u32) -> Result<&'static [ParentSearch], BtreeError> {
         use ParentSearch::{Interior, Nearby, None, Whole};
         let (pages, is_new) = (pages as usize, self.0.is_empty());
@@ -100,7 +108,7 @@ impl PageParents {
                     continue;
                 }
                 match reader.page(number).and_then(|page| self.note_overflow(reader, &page)) {
-                    // It may be no page of a b-tree.
+                    // The page may not be a b-tree page at all, so a parse error is ignored.
                     Ok(()) | Err(BtreeError::Unusual) => {}
                     Err(error) => return Err(error),
                 }

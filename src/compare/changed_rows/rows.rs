@@ -1,4 +1,8 @@
-//! The keys of the rows that differ, and the SQL that selects them.
+//! Collects the keys of the rows that differ between two states, and turns them into SQL filters.
+//!
+//! The b-tree walk passes every row on the pages that it reads to a `RowCollector`. A row that
+//! appears in both states with the same record hash cancels out, so only the changed rows remain. A
+//! `RowFilter` then restricts a query to those rows, which avoids a table scan.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +12,19 @@ use crate::db::dump::literal::literal_of;
 use crate::db::header::TextEncoding;
 use crate::db::index_scan::IndexRecord;
 
-/// The memory that a row takes in the map.
+/// The memory that one row occupies in the map of a `RowCollector`.
 const ROW_BYTES: usize = 80;
 
-/// The memory that a literal takes in a compiled statement, without its text.
+/// The memory that a literal occupies in a compiled statement, excluding its text.
 const LITERAL_BYTES: usize = 200;
 
 /// The rows of a table that differ between two states.
 #[derive(Debug)]
 pub(crate) enum TableRows {
-    /// In the order of [`RowKey`].
+    /// Only these rows differ. They are sorted by [`RowKey`].
     Only(Vec<ChangedRow>),
-    /// The table is virtual, or was created, dropped, redefined or moved, or too many rows differ.
+    /// Any row may differ, because the table is virtual, was created, dropped, redefined or moved
+    /// to another root page, or has too many changed rows.
     Any,
 }
 
@@ -30,7 +35,7 @@ pub(crate) struct ChangedRow {
     pub(crate) presence: Presence,
 }
 
-/// What orders the b-tree of a table.
+/// The key by which the b-tree of a table is ordered.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RowKey {
     Rowid(i64),
@@ -38,7 +43,7 @@ pub(crate) enum RowKey {
     Primary(Vec<String>),
 }
 
-/// Which of two states have a row or a page.
+/// Which of the two states contain a row or a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     First,
@@ -46,23 +51,24 @@ pub(crate) enum Presence {
     Both,
 }
 
-/// A quoted name, and a COLLATE clause or nothing.
+/// A quoted column name and its COLLATE clause, which may be empty.
 pub(super) type FilterColumn = (String, String);
 
-/// Selects rows by their values in some columns, in a way that an index can serve.
+/// An SQL condition that selects rows by the values of some columns, written so that SQLite can use
+/// an index.
 #[derive(Clone, Default)]
 pub(crate) struct RowFilter {
     key: Vec<FilterColumn>,
-    /// The query for the values. `None` selects nothing.
+    /// A query that returns the values to match. `None` selects no rows.
     query: Option<String>,
 }
 
 /// Keeps the rows that were seen in one state only, or with two different records.
 pub(super) struct RowCollector {
     key_columns: usize,
-    /// The bytes that further keys may take.
+    /// The remaining memory budget for keys.
     pub(super) room: usize,
-    /// Each with the hash of its record.
+    /// For each key, the states that contain the row and the hash of the first record seen.
     rows: BTreeMap<RowKey, (Presence, u64)>,
 }
 
@@ -87,13 +93,15 @@ impl RowKey {
 }
 
 impl RowFilter {
-    /// Each of `rows` lists one literal for each column.
+    /// Selects the given rows. Each element of `rows` is a comma-separated list with one literal
+    /// for each column of `key`.
     pub(crate) fn new(key: &[FilterColumn], rows: &[String]) -> Self {
         let query = || format!("SELECT * FROM (VALUES({}))", rows.join("),("));
         Self { key: key.to_vec(), query: (!rows.is_empty()).then(query) }
     }
 
-    /// If the query has several columns, the first must be named `column1`.
+    /// Selects the rows whose `key` is among the results of `query`. If the query has several
+    /// columns, the first must be named `column1`.
     pub(crate) fn of_query(key: &[FilterColumn], query: String) -> Self {
         Self { key: key.to_vec(), query: Some(query) }
     }
@@ -103,7 +111,8 @@ impl RowFilter {
         let Some(ChangedRow { key: RowKey::Rowid(_), .. }) = rows.first() else {
             return Self::new(key, &keys);
         };
-        // One text compiles into far less than a list. In `main`, a table may hide the function.
+        // A single JSON string compiles to a much smaller statement than a list of literals. The
+        // function is qualified with `temp` because a table in `main` may shadow it.
         let query = format!("SELECT value FROM temp.json_each('[{}]')", keys.join(","));
         Self::of_query(key, query)
     }
@@ -112,7 +121,7 @@ impl RowFilter {
         self.query.is_none()
     }
 
-    /// The SQL condition. `prefix` is an alias with its dot, or nothing.
+    /// Returns the SQL condition. `prefix` is a table alias followed by a dot, or empty.
     pub(crate) fn on(&self, prefix: &str) -> String {
         let Some(query) = &self.query else { return "0".to_owned() };
         let columns: Vec<_> =
@@ -121,8 +130,9 @@ impl RowFilter {
         if columns.len() == 1 || self.key.iter().all(|(_, collate)| collate.is_empty()) {
             return exact;
         }
-        // SQLite uses no index for several columns with COLLATE. Inside the query, the clause
-        // would not do: a search of an index may ignore it there.
+        // SQLite uses no index for a multi-column IN with COLLATE, so an extra test of the first
+        // column provides one. Moving COLLATE into the subquery would be wrong, because an index
+        // search may ignore it there.
         format!("({} IN (SELECT column1 FROM ({query})) AND {exact})", columns[0])
     }
 }
@@ -132,7 +142,8 @@ impl RowCollector {
         Self { key_columns, room, rows: BTreeMap::new() }
     }
 
-    /// `None` if the beginning of the `record` lacks a part of the key, or no literal is exact.
+    /// Returns the key of a row. `record` may be only a prefix of the row's record. Returns `None`
+    /// if that prefix does not contain the whole key, or if the key has no exact SQL literal.
     pub(super) fn key_of(
         &self,
         rowid: Option<i64>,
@@ -150,7 +161,8 @@ impl RowCollector {
         key.values().map(literal).collect::<Option<_>>().map(RowKey::Primary)
     }
 
-    /// Returns whether there was room.
+    /// Records that the state `side` contains a row. Returns false if the key does not fit into the
+    /// memory budget.
     pub(super) fn note(&mut self, key: RowKey, hash: u64, side: Presence) -> bool {
         let bytes = key.bytes();
         match self.rows.get_mut(&key) {

@@ -1,4 +1,5 @@
-//! In random histories, the changed pages give the rows that SQLite's own scans give.
+//! Applies random writes to a database, and checks that the rows derived from the changed pages are
+//! the ones that a full scan with SQLite finds.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,7 +29,7 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE boxes USING rtree(k, low, high, +v, +n);
     CREATE INDEX long ON named(v);";
 
-/// The first four have b-trees of their own.
+/// The first four are ordinary tables with their own b-trees; the others are virtual tables.
 const TABLES: [&str; 7] =
     ["numbered", "named", "json_each", "clustered", "words", "older", "boxes"];
 
@@ -113,7 +114,7 @@ fn the_changed_pages_give_exactly_the_changed_rows() {
             connection.execute_batch(&sql).unwrap();
             let rows = TABLES[..4].iter().map(|table| stored(&connection, table)).collect();
             history.push((MemoryState::of(&file), rows));
-            // Jumps and turns leave the finder with wrong hints.
+            // Comparing distant states, and in both directions, leaves the finder with wrong hints.
             let earlier = step.saturating_sub(dice.pick(&[1, 1, 1, 3, 20]));
             let [(one, first), (other, second)] =
                 dice.pick(&[[earlier, step], [step, earlier]]).map(|at| &history[at]);

@@ -1,4 +1,8 @@
-//! The b-trees that the schema of a state names.
+//! Lists the b-trees in the schema of a database state, with the key columns of each table.
+//!
+//! `changed_rows` needs the root pages in order to walk the trees, and the key columns in order to
+//! select the changed rows with SQL. The list is read through SQLite, but only if a hash of the raw
+//! schema table shows that the schema differs from the one read before.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -17,25 +21,26 @@ const SCHEMA_ROOT: u32 = 1;
 const TREES: &str = "SELECT rootpage, lower(type) = 'table', lower(name), coalesce(sql, '')
     FROM sqlite_schema WHERE rootpage > 0";
 
-/// It has no rows for a table with row ids.
+/// Returns the primary key columns of a WITHOUT ROWID table, and no rows for any other table.
 const PRIMARY_KEY: &str = r#"SELECT format('"%w"', name), format(' COLLATE "%w"', coll)
     FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno"#;
 
-/// A column with the same name hides a name of the row id.
+/// Returns an alias of the row id that is not shadowed by a column of the same name.
 const ROWID: &str = "SELECT column1, '' FROM (VALUES('rowid'), ('_rowid_'), ('oid'))
     WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1)) LIMIT 1";
 
 #[derive(Default)]
 pub(super) struct SchemaTrees {
-    /// That of the rows of the schema table.
+    /// The hash of all rows of the schema table.
     hash: Option<u64>,
-    /// `None` for an index, the schema table, or a table whose key SQL cannot name.
+    /// Every b-tree, by root page. The value is `None` for an index, for the schema table, and for
+    /// a table whose key cannot be named in SQL.
     pub(super) by_root: BTreeMap<u32, Option<TableTree>>,
 }
 
 #[derive(PartialEq, Eq)]
 pub(super) struct TableTree {
-    /// In lower case.
+    /// The table name in lower case.
     pub(super) name: String,
     sql: String,
     /// The columns that order the tree.
@@ -43,7 +48,8 @@ pub(super) struct TableTree {
 }
 
 impl SchemaTrees {
-    /// Returns `known` if the state has that schema.
+    /// Reads the trees of a state. If the schema is unchanged, returns the same `Arc` as `known`,
+    /// so that the caller can detect a schema change by comparing pointers.
     pub(super) fn read(
         reader: &BtreeReader<'_>,
         hashes: &RandomState,

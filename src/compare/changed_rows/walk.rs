@@ -1,7 +1,12 @@
-//! Walks one b-tree in two states, level by level, and skips the subtrees that they share.
+//! Walks one b-tree in two database states, and skips the subtrees that the states share.
 //!
-//! A subtree that only one state has is read whole, because SQLite frees pages without writing
-//! them.
+//! The walk proceeds level by level from the root, so that it knows whether both states reference a
+//! page before it reads that page. A page that both reference is skipped with its subtree, unless
+//! it has changed or is believed to lead to a changed page. The rows on all other pages go to a
+//! `RowCollector`, which keeps those that differ.
+//!
+//! A subtree that only one state references is always read completely, because SQLite frees pages
+//! without writing them, so they need not be among the changed pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -10,26 +15,27 @@ use super::btree::{BtreeError, BtreePage, BtreeReader};
 use super::parents::PageParents;
 use super::rows::{Presence, RowCollector};
 
-/// Only this much of a record is searched for its key. Few keys are longer.
+/// How much of a record is searched for its key. Few keys are longer.
 const KEY_BYTES_MAX: usize = 16 << 10;
 
 const SIDES: [Presence; 2] = [Presence::First, Presence::Second];
 
-/// The pages of one height above the leaves.
+/// The pages at one height above the leaves, each with the states that reference it.
 type TreeLevel = BTreeMap<u32, Presence>;
 
 pub(super) struct PairWalk<'w> {
     pub(super) readers: [&'w BtreeReader<'w>; 2],
-    /// The changed pages, and those that are thought to lead to one.
+    /// The changed pages and their presumed ancestors. These pages are never skipped.
     pub(super) suspects: BTreeSet<u32>,
-    /// The changed pages that no walk has read.
+    /// The changed pages that no walk has read yet.
     pub(super) unmet: &'w mut BTreeSet<u32>,
     pub(super) parents: &'w mut PageParents,
     pub(super) hashes: &'w RandomState,
 }
 
 impl PairWalk<'_> {
-    /// Gives `rows` the cells that it reads, and clears it if they cannot all be kept.
+    /// Walks the tree at `root`, which exists in the states given by `presence`, and passes each
+    /// cell that it reads to `rows`. Sets `rows` to `None` if a key cannot be read or stored.
     pub(super) fn run(
         &mut self,
         root: u32,
@@ -74,7 +80,7 @@ impl PairWalk<'_> {
         add(level, &second[shared..], Presence::Second);
     }
 
-    /// Returns the children of the page in each state.
+    /// Reads a page in each state that references it, and returns its children in each state.
     fn visit(
         &mut self,
         number: u32,

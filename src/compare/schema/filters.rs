@@ -1,10 +1,10 @@
-//! The rows of each table that may differ from those of another state.
+//! For each table, a filter that selects the rows that may differ between two compared files.
 
 use std::collections::BTreeMap;
 
 use crate::compare::changed_rows::RowFilter;
 
-/// By name in lower case. In a table without a filter, any row may differ.
+/// Keyed by the table name in lower case. In a table without a filter, any row may differ.
 #[derive(Default)]
 pub(crate) struct TableFilters(BTreeMap<String, RowFilter>);
 
@@ -17,7 +17,8 @@ impl TableFilters {
         self.0.get(&table.to_ascii_lowercase())
     }
 
-    /// An SQL condition for those rows. `prefix` is an alias with its dot, or nothing.
+    /// Returns an SQL condition that selects the rows of `table` that may differ. `prefix` is a
+    /// table alias followed by a dot, or empty.
     pub(crate) fn condition(&self, table: &str, prefix: &str) -> String {
         self.get(table).map_or_else(|| "1".to_owned(), |filter| filter.on(prefix))
     }

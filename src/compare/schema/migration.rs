@@ -1,7 +1,12 @@
-//! Tells whether a name still means the same column after a migration.
+//! Decides whether a column name still refers to the same column after a table was altered.
 //!
-//! ALTER TABLE never reorders columns, and it adds them at the end. Where the order is ambiguous,
-//! the values of the rows that both sides have decide.
+//! A revert or a table restore writes old values into today's table by column name. That is wrong
+//! if the name has since passed to another column. For example, after `t(a, b)` has had `a` dropped
+//! and `b` renamed to `a`, the old values of `a` do not belong in the new `a`.
+//!
+//! ALTER TABLE never reorders columns and adds new ones at the end, so the column order usually
+//! settles the question. Where the order is ambiguous, the values of the rows that exist in both
+//! versions decide.
 
 use rusqlite::Result;
 use rusqlite::types::ToSqlOutput;
@@ -10,14 +15,16 @@ use super::table::TableInfo;
 use super::{FileSchema, SchemaObject};
 use crate::db::dump::literal::quote_name;
 
-/// Rows that must have changed in a column before it counts as replaced. One is an ordinary update.
+/// How many rows must have changed in a column before it counts as replaced. A single changed row
+/// is an ordinary update.
 const CHANGED_MIN: u64 = 2;
 
-/// One table at two times.
+/// An earlier (`then`) and a later (`now`) version of one table.
 pub(crate) struct TableMigration<'s> {
     then: TableInfo<'s>,
     now: TableInfo<'s>,
-    /// The quoted names in lower case, each with its type and its place in the key.
+    /// The columns of each version: the quoted lower-case name, and a string with the column's type
+    /// and its position in the primary key.
     old: Vec<(String, String)>,
     new: Vec<(String, String)>,
 }
@@ -35,18 +42,19 @@ impl<'s> TableMigration<'s> {
         Ok(Self { then: then?, now: now?, old: old?, new: new? })
     }
 
-    /// Whether columns were at most added.
+    /// Whether all old columns are unchanged, so that columns can only have been added.
     pub(crate) fn keeps_all(&self) -> bool {
         self.new.starts_with(&self.old)
     }
 
-    /// Whether one name is gone and another is new.
+    /// Whether a column may have been renamed: one name has disappeared and another is new.
     pub(crate) fn may_rename(&self) -> bool {
         self.old.iter().any(|it| !self.now.has(&it.0))
             && self.new.iter().any(|it| !self.then.has(&it.0))
     }
 
-    /// Whether the columns that both sides have are too few to tell two rows with one key apart.
+    /// Whether the columns common to both versions are too few to distinguish two different rows
+    /// that have the same key.
     pub(crate) fn hides_rows(&self) -> bool {
         let is_in_key = |name: &String| self.then.key.iter().any(|part| part.column == *name);
         let shared = self.then.shared_with(&self.now);
@@ -54,7 +62,7 @@ impl<'s> TableMigration<'s> {
             || (shared.len() < self.then.columns.len() && shared.iter().all(is_in_key))
     }
 
-    /// The first column whose name another column may have taken.
+    /// Returns the first column whose name may now belong to a different column.
     pub(crate) fn moved(&self) -> Result<Option<String>> {
         let kept = self.old.iter().filter(|it| self.now.has(&it.0));
         if let Some((old, _)) = kept.clone().zip(&self.new).find(|(old, new)| old != new) {
@@ -62,7 +70,7 @@ impl<'s> TableMigration<'s> {
         }
         let dropped = self.old.len() - kept.clone().count();
         for (at, (name, kind)) in kept.enumerate() {
-            // With so many columns dropped, only these can have come to this place.
+            // Given the number of dropped columns, only these can have shifted to this position.
             let candidates = self.old[at..=at + dropped].iter();
             for (candidate, _) in candidates.filter(|it| it.1 == *kind && !self.now.has(&it.0)) {
                 let (mut own, mut other) = (0_u64, 0_u64);
@@ -78,8 +86,8 @@ impl<'s> TableMigration<'s> {
         Ok(None)
     }
 
-    /// The last old column, if no row has kept its value there. A column that was dropped and
-    /// added again looks like that.
+    /// Returns the last surviving old column if no row has kept its value in it. A column that was
+    /// dropped and added again looks like that.
     pub(crate) fn refilled(&self) -> Result<Option<String>> {
         if self.then.key.is_empty() {
             return Ok(None);
@@ -96,7 +104,8 @@ impl<'s> TableMigration<'s> {
         Ok((has_values && !kept && changed >= CHANGED_MIN).then(|| name.clone()))
     }
 
-    /// Tells for each row of both sides whether `column` holds its old value, and that of
+    /// Calls `visit` for each row that exists in both versions. The arguments are whether `column`
+    /// still holds its own old value, and whether it holds the old value of the expression
     /// `candidate`.
     fn compare_values(
         &self,

@@ -1,12 +1,17 @@
-//! An open database file with its tables, indexes, views and triggers.
+//! Reads the schema of a database file: its tables, indexes, views and triggers.
+//!
+//! A `FileSchema` is one side of a comparison. It holds the open connection and the list of schema
+//! objects, and answers the questions that `compare` and `revert` have about columns, keys and
+//! foreign keys. The list omits SQLite's internal tables, the shadow tables of virtual tables, and
+//! the tables that Quorlite itself maintains.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `table` | a table's columns and key |
-//! | `filters` | the rows that may differ from those of another state |
-//! | `row_pairs` | pairs rows without a key by their values and order |
-//! | `migration` | whether a name still means the same column |
-//! | `trigger` | the parts of a trigger |
+//! | `filters` | the rows of each table that may differ from the other file |
+//! | `row_pairs` | pairs the rows of a table without a key, by their values and order |
+//! | `migration` | decides whether a name still refers to the same column |
+//! | `trigger` | parses triggers |
 
 mod filters;
 mod migration;
@@ -35,13 +40,14 @@ pub(crate) use trigger::Trigger;
 
 pub(crate) struct FileSchema {
     pub(crate) connection: Connection,
-    /// In the order of their creation, without shadow tables and SQLite's own.
+    /// In order of creation, without shadow tables and SQLite's internal tables.
     pub(crate) objects: Vec<SchemaObject>,
     /// The position of each object, by kind and lower-case name.
     positions: BTreeMap<(String, String), usize>,
-    /// The rows that may differ from those on the other side of its comparison.
+    /// The rows that may differ from the other file of the comparison.
     pub(crate) changed: Arc<TableFilters>,
-    /// The rows that must be found by their keys. The others may have NULL there.
+    /// The rows that the comparison must be able to find by key. Other rows may have NULL in their
+    /// primary key without making the key unusable.
     pub(crate) keyed: Arc<TableFilters>,
 }
 
@@ -52,24 +58,24 @@ pub(crate) struct SchemaObject {
     pub(crate) name: String,
     /// The table or view that it belongs to, in lower case.
     pub(crate) owner: String,
-    /// The statements that create it, without the last semicolon.
+    /// The statements that create the object, without the final semicolon.
     pub(crate) sql: String,
     /// Set for a virtual table.
     pub(crate) module: Option<VirtualModule>,
 }
 
-/// A foreign key. Columns are quoted.
+/// A foreign key. The column names are quoted.
 #[derive(Clone)]
 pub(crate) struct ForeignKey {
     pub(crate) from: Vec<String>,
     pub(crate) parent: String,
-    /// Empty if it means the parent's primary key.
+    /// The referenced columns. Empty if the key refers to the parent's primary key.
     pub(crate) to: Vec<String>,
 }
 
 impl FileSchema {
     pub(crate) fn read(connection: Connection) -> Result<Self> {
-        // Without a transaction, every lookup would begin its own.
+        // One read transaction for the whole comparison, so that each lookup need not begin one.
         connection.execute_batch("BEGIN")?;
         let sql = "SELECT lower(type), name, lower(tbl_name), sql FROM sqlite_schema
                    WHERE sql <> '' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid";
@@ -97,15 +103,15 @@ impl FileSchema {
         self.objects.get(*place)
     }
 
-    /// Whether it has the table with these quoted columns.
+    /// Whether the file has this table and all of these quoted columns.
     pub(crate) fn has(&self, table: &str, columns: &[String]) -> bool {
         let list: String = columns.iter().flat_map(|column| [",t.", column]).collect();
         let sql = format!("SELECT 1{list} FROM main.{} t", quote_name(table));
         self.find("table", table).is_some() && self.connection.prepare(&sql).is_ok()
     }
 
-    /// The quoted names of the columns that pass a filter. Those of the key come last, in its
-    /// order.
+    /// Returns the quoted names of the columns that match `filter`, an SQL condition on
+    /// `pragma_table_xinfo`. Primary key columns come last, in key order.
     pub(crate) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
         let sql =
             format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
@@ -150,7 +156,8 @@ impl FileSchema {
         Ok(links)
     }
 
-    /// The columns that a foreign key refers to, if this schema has them.
+    /// Returns the parent columns that a foreign key refers to, or `None` if this schema does not
+    /// have them.
     pub(crate) fn key_of(&self, foreign_key: &ForeignKey) -> Result<Option<Vec<String>>> {
         let to = if foreign_key.to.is_empty() {
             self.columns(&foreign_key.parent, "pk")?
@@ -160,7 +167,8 @@ impl FileSchema {
         Ok((to.len() == foreign_key.from.len() && self.has(&foreign_key.parent, &to)).then_some(to))
     }
 
-    /// Acts as if the file had `others` in place of the objects that `is_replaced` selects.
+    /// Replaces the objects that `is_replaced` selects with `others`. Only the list in memory
+    /// changes, not the file.
     pub(crate) fn replace(
         &mut self,
         is_replaced: impl Fn(&SchemaObject) -> bool,
@@ -172,7 +180,7 @@ impl FileSchema {
         self.positions = self.objects.iter().map(key).zip(0..).collect();
     }
 
-    /// The table's AUTOINCREMENT counter, or 0.
+    /// Returns the table's AUTOINCREMENT counter, or 0 if it has none.
     pub(crate) fn counter(&self, table: &str) -> Result<i64> {
         if !self.connection.table_exists(None, "sqlite_sequence")? {
             return Ok(0);
@@ -182,12 +190,14 @@ impl FileSchema {
         Ok(Option::flatten(counter).unwrap_or(0))
     }
 
-    /// The table, if its rows are its own.
+    /// Reads the columns and key of a table. Returns `None` if the table does not exist or does not
+    /// store its own rows.
     pub(crate) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {
         let object = self.find("table", name).filter(|object| object.storage() == RowStorage::Own);
         object.map(|object| TableInfo::read(self, object)).transpose()
     }
 
+    /// Runs a query that returns a single integer.
     pub(crate) fn number(&self, sql: &str) -> Result<i64> {
         self.connection.query_row(sql, [], |row| row.get(0))
     }
@@ -200,13 +210,13 @@ impl SchemaObject {
         Ok(Self { kind: row.get(0)?, name: row.get(1)?, owner: row.get(2)?, sql, module })
     }
 
-    /// Where its rows are.
+    /// Where the object's rows are stored.
     pub(crate) fn storage(&self) -> RowStorage {
         let plain = if self.kind == "table" { RowStorage::Own } else { RowStorage::None };
         self.module.as_ref().map_or(plain, VirtualModule::storage)
     }
 
-    /// The tables in which a virtual table keeps its data.
+    /// The shadow tables in which a virtual table stores its data.
     pub(crate) fn shadows(&self) -> impl Iterator<Item = Self> {
         self.module.iter().flat_map(VirtualModule::shadow_suffixes).map(|suffix| Self {
             kind: self.kind.clone(),
@@ -217,6 +227,7 @@ impl SchemaObject {
         })
     }
 
+    /// Whether this is a virtual table whose module name begins with `prefix`.
     pub(crate) fn is_of_module(&self, prefix: &str) -> bool {
         self.module.as_ref().is_some_and(|module| module.name.starts_with(prefix))
     }
@@ -226,19 +237,20 @@ impl SchemaObject {
     }
 }
 
-/// Runs a query for names that has the name of a table as its parameter.
+/// Runs a query with `table` as its parameter, and returns the names in its first column, quoted.
 pub(crate) fn quoted_names(on: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
     on.prepare(sql)?.query_map([table], |row| Ok(quote_name(&row.get::<_, String>(0)?)))?.collect()
 }
 
-/// Removes comments from the end, where they would swallow the semicolon.
+/// Removes trailing comments, blanks and semicolons. A trailing comment would swallow the semicolon
+/// that the script appends.
 fn trimmed(sql: &str) -> String {
     let mut tokens: Vec<_> = Tokens::of(sql).collect();
     while tokens.pop_if(|token| token.kind == Kind::Blank || token.is_sign(";")).is_some() {}
     tokens.iter().map(|token| token.text).collect()
 }
 
-/// The statements that configure a full-text index. They count as part of its definition.
+/// Returns the statements that configure an FTS5 table, which count as part of its definition.
 fn fts5_settings(connection: &Connection, name: &str) -> Result<String> {
     let (table, config) = (quote_name(name), quote_name(&format!("{name}_config")));
     let sql = format!("SELECT quote(k)||','||quote(v) FROM {config} WHERE k<>'version' ORDER BY k");

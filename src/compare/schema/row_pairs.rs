@@ -1,9 +1,15 @@
-//! Pairs the rows of a table without a primary key in two files.
+//! Pairs the rows of a table without a primary key between two files, for a table restore.
 //!
-//! Without a key, rows must be paired, because VACUUM may have changed their ids. Rows with equal
-//! values are pairs, the first with the first. VACUUM keeps the order of rows, and SQLite adds new
-//! rows at the end. So rows that differ are pairs too if both files have equally many between the
-//! same two neighbors. The work is done in a temporary database on disk.
+//! Row ids cannot identify such rows, because VACUUM may have renumbered them. Rows are paired by
+//! content and order instead:
+//!
+//! 1. Rows with equal values are paired in order: the first copy with the first, and so on.
+//! 2. Rows that differ are paired if both files have the same number of them between the same two
+//!    neighbours. This works because VACUUM preserves the order of rows, and SQLite appends new
+//!    rows at the end.
+//!
+//! For example, with `a b c` in one file and `a x c` in the other, `b` is paired with `x`. With
+//! `a x y c`, the pairing is ambiguous. The work is done in a temporary database on disk.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, Result};
@@ -12,8 +18,11 @@ use sha2::{Digest as _, Sha256};
 use super::table::TableInfo;
 use crate::db::dump::literal::literal_of;
 
-/// Side 0 is the first file. `excess` is how many more copies of a row the second file has. A gap
-/// lies between two rows without excess. A gap is mixed if one of its rows may have become another.
+/// Fills the table `pairs` from `seen`, which has the id and a digest of every row.
+///
+/// Side 0 is the first file. `excess` is how many more copies of a row the second file has than the
+/// first. A `gap` is the range between two consecutive rows without excess. A gap is `mixed` if one
+/// of its rows may have been updated into another.
 const PAIRING: &str = "
 CREATE TABLE numbered AS SELECT side, id, digest,
   row_number() OVER (PARTITION BY digest, side ORDER BY id) AS copy,
@@ -39,11 +48,11 @@ SELECT EXISTS(SELECT 1 FROM mixed WHERE NOT is_clear) OR EXISTS(SELECT 1 FROM di
   AND EXISTS(SELECT 1 FROM loose WHERE excess > 0)
   AND EXISTS(SELECT 1 FROM loose WHERE excess < 0)";
 
-/// The row ids that belong together.
+/// The paired row ids of the two files, stored in a temporary database.
 pub(crate) struct RowPairs(Connection);
 
 impl RowPairs {
-    /// Both tables must have a row id and a common column.
+    /// Pairs the rows of two tables, which must both have a row id and share at least one column.
     pub(crate) fn of(tables: [&TableInfo<'_>; 2]) -> Result<Self> {
         let scratch = Connection::open("")?;
         scratch.execute_batch(
@@ -60,7 +69,8 @@ impl RowPairs {
                 let mut digest = Sha256::new();
                 for at in 1..=columns.len() {
                     let value = match row.get_ref(at)? {
-                        // SQL cannot tell -0.0 from 0.0, and the guard of a restore counts in SQL.
+                        // Normalise -0.0 to 0.0, because the guard statements of a restore count
+                        // rows in SQL, which cannot distinguish the two.
                         ValueRef::Real(number) => ValueRef::Real(number + 0.0),
                         other => other,
                     };
@@ -73,12 +83,13 @@ impl RowPairs {
         Ok(Self(scratch))
     }
 
-    /// Whether a row without a partner may be a changed row of the other file.
+    /// Whether an unpaired row may be an updated version of a row in the other file.
     pub(crate) fn is_ambiguous(&self) -> Result<bool> {
         self.0.query_row(IS_AMBIGUOUS, [], |row| row.get(0))
     }
 
-    /// The partner of a row of the first or the second file.
+    /// Returns the id of the row that is paired with row `id`, if any. `is_second` specifies which
+    /// file `id` belongs to.
     pub(crate) fn find(&self, is_second: bool, id: i64) -> Result<Option<i64>> {
         let sql = if is_second {
             "SELECT first FROM pairs WHERE second = ?"
@@ -88,7 +99,8 @@ impl RowPairs {
         self.0.prepare_cached(sql)?.query_row([id], |row| row.get(0)).optional()
     }
 
-    /// How many rows of the first file have the values of a row that only the second has.
+    /// Counts the rows of the first file that have the same values as an unpaired row of the
+    /// second.
     pub(crate) fn copies_of_missing(&self) -> Result<i64> {
         let sql = "SELECT count(*) FROM seen WHERE NOT side AND digest IN
                    (SELECT digest FROM seen WHERE side AND id NOT IN (SELECT second FROM pairs))";

@@ -1,4 +1,7 @@
-//! What tells the rows of a table apart: its columns, its key and its unique indexes.
+//! Reads the columns, the key and the unique indexes of a table.
+//!
+//! A comparison needs them to match rows between two files and to write SQL for the differences.
+//! Rows are matched by primary key if both files have the same usable key, and otherwise by row id.
 
 use rusqlite::{Connection, Result};
 
@@ -14,28 +17,29 @@ pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 pub(crate) struct TableInfo<'s> {
     pub(crate) connection: &'s Connection,
     pub(crate) name: String,
-    /// The columns that take a value. Generated columns follow from them.
+    /// The columns that an INSERT can set, which excludes generated columns.
     pub(crate) columns: Vec<String>,
-    /// The primary key. It is empty if there is none, or if a row has NULL in it.
+    /// The primary key. Empty if there is none, or if a row has NULL in a key column.
     pub(crate) key: Vec<KeyPart>,
-    /// The name of the row id, if there is one and no column holds it.
+    /// An alias by which SQL can access the row id. `None` if the table has no row id, if the
+    /// primary key is the row id, or if columns shadow all aliases.
     pub(crate) rowid: Option<&'static str>,
     /// The columns that an UPDATE may not set, because another row may still hold the new value.
     pub(crate) unique: Vec<String>,
-    /// Whether a constraint says ON CONFLICT, and so may drop a row silently.
+    /// Whether a constraint has an ON CONFLICT clause, which may drop a row silently.
     pub(crate) resolves_conflicts: bool,
     /// Whether the key is the row id, which SQLite chooses for a new row.
     pub(crate) is_numbered: bool,
-    /// Set if row ids may have moved. The flag says whether this is the second file.
+    /// The pairing to use if the row ids may have changed, and whether this is the second file.
     pub(crate) row_pairs: Option<(&'s RowPairs, bool)>,
-    /// The rows that may differ on the other side of its comparison. `None` if any may.
+    /// The rows that may differ from the other file of the comparison. `None` if any row may.
     pub(crate) changed: Option<&'s RowFilter>,
 }
 
 #[derive(Clone)]
 pub(crate) struct KeyPart {
     pub(crate) column: String,
-    /// A COLLATE clause, or nothing. The key's collation may differ from the column's.
+    /// A COLLATE clause, or empty. The key's collation may differ from the column's.
     pub(crate) collate: String,
 }
 
@@ -95,7 +99,8 @@ impl<'s> TableInfo<'s> {
                 }
                 self.key.push(part);
             }
-            // A condition, an expression or a generated column may depend on any column.
+            // A partial index, or one on an expression or a generated column, may depend on any
+            // column.
             if is_partial || !self.columns.contains(&column) {
                 self.unique.clone_from(&self.columns);
             }
@@ -108,7 +113,8 @@ impl<'s> TableInfo<'s> {
         Ok(())
     }
 
-    /// SQLite allows any number of rows with NULL in their key (SQLite: quirks.html).
+    /// Whether a row that matches the condition `among` has NULL in its primary key. SQLite allows
+    /// any number of such rows (see its `quirks.html`), so the key would not identify them.
     fn has_null_key(&self, among: &str) -> Result<bool> {
         let tests = self.key.iter().map(|part| format!("{} IS NULL", part.column));
         let tests = tests.collect::<Vec<_>>().join(" OR ");
@@ -116,7 +122,8 @@ impl<'s> TableInfo<'s> {
         Ok(!self.key.is_empty() && self.connection.prepare(&sql)?.exists([])?)
     }
 
-    /// What identifies a row of this table in `other`. It is empty if nothing does.
+    /// Returns the columns by which rows of this table can be found in `other`: the primary key if
+    /// both have the same one, otherwise the row id. Empty if neither is usable.
     pub(crate) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
         let columns = |table: &Self| -> Vec<String> {
             table.key.iter().map(|part| part.column.to_ascii_lowercase()).collect()

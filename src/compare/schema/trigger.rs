@@ -1,4 +1,8 @@
-//! Parses triggers, and finds those that write to a table.
+//! Parses triggers, and finds the triggers that write to a given table.
+//!
+//! A revert or a table restore must know what the triggers of the live database do when it changes
+//! rows. This module splits a `CREATE TRIGGER` statement into its event, condition and steps at the
+//! level of tokens, and can assemble a definition with only some of the steps.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +12,8 @@ use crate::db::lexer::{Token, Tokens};
 use crate::db::statement::{VERBS, WriteStatement, WriteVerb};
 use crate::db::tokens::{is_any, name_of, top_level, words};
 
-/// Stands for an error in a query, where SQLite allows no RAISE.
+/// The value that replaces a RAISE call when a trigger's SELECT is run as an ordinary query, in
+/// which SQLite does not allow RAISE.
 const RAISED: &str = "'quorlite_raised'";
 
 /// The parts of a `CREATE TRIGGER`.
@@ -16,23 +21,24 @@ pub(crate) struct Trigger<'e> {
     pub(crate) object: &'e SchemaObject,
     /// The kind of write that fires it.
     pub(crate) event: WriteVerb,
-    /// The tokens up to and with BEGIN.
+    /// The tokens up to and including BEGIN.
     head: Vec<Token<'e>>,
-    /// The tokens behind it.
+    /// The tokens after BEGIN.
     body: Vec<Token<'e>>,
-    /// The tokens from WHEN on, without blanks.
+    /// The tokens of `head` from WHEN onwards, without blanks.
     pub(crate) condition: Vec<Token<'e>>,
-    /// The statements that write.
+    /// The statements of the body that write.
     pub(crate) steps: Vec<WriteStatement<'e>>,
 }
 
 impl<'e> Trigger<'e> {
+    /// Returns `None` if `object` is not a trigger, or cannot be parsed.
     pub(crate) fn of(object: &'e SchemaObject) -> Option<Self> {
         if object.kind != "trigger" {
             return None;
         }
         let mut head: Vec<_> = Tokens::of(&object.sql).collect();
-        // BEGIN can also be a name.
+        // BEGIN can also be an identifier, so the keyword is recognised by its context.
         let begin = (0..head.len()).find(|&at| {
             head[at].is_word("BEGIN")
                 && words(&head[at + 1..]).next().is_some_and(|next| is_any(&next, &VERBS))
@@ -55,12 +61,13 @@ impl<'e> Trigger<'e> {
         tokens.any(|token| name_of(token).is_some_and(|name| name == table))
     }
 
-    /// The definition with only some of its statements.
+    /// Returns the trigger's definition with only the statements that `keeps` selects.
     pub(crate) fn reduced(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
         format!("{} {}", text_of(&self.head), self.ending(keeps))
     }
 
-    /// The end of a definition that has its condition, and its statements that write to `target`.
+    /// Returns the `WHEN ... BEGIN ... END` part of a definition, with this trigger's condition and
+    /// only those of its statements that write to `target`.
     pub(crate) fn action_on(&self, target: &str) -> String {
         format!("WHEN {} BEGIN {}", self.when(), self.ending(|step| step.target == target))
     }
@@ -70,14 +77,14 @@ impl<'e> Trigger<'e> {
         steps.map(|step| step.text.clone() + ";").collect::<String>() + " END"
     }
 
-    /// Its condition as an expression.
+    /// Returns the WHEN condition as an expression, or `1` if there is none.
     fn when(&self) -> String {
         let start = self.head.iter().position(|token| token.is_word("WHEN"));
         let tokens = start.and_then(|at| self.head.get(at + 1..self.head.len() - 1));
         tokens.map_or_else(|| "1".to_owned(), |it| format!("({})", text_of(it)))
     }
 
-    /// The words in front of the name of its table.
+    /// The words before `ON table`, which include the trigger's timing and event.
     fn timing(&self) -> impl Iterator<Item = Token<'e>> {
         words(&self.head).take_while(|token| !token.is_word("ON"))
     }
@@ -86,14 +93,15 @@ impl<'e> Trigger<'e> {
         !self.timing().any(|token| token.is_word("AFTER"))
     }
 
-    /// The quoted columns behind UPDATE OF.
+    /// Returns the quoted columns after UPDATE OF, or `None` if there is no such clause.
     pub(crate) fn watched_columns(&self) -> Option<Vec<String>> {
         let list = self.timing().skip_while(|token| !token.is_word("OF")).skip(1);
         let names: Vec<_> = list.filter_map(|it| name_of(&it)).map(|it| quote_name(&it)).collect();
         (!names.is_empty()).then_some(names)
     }
 
-    /// An SQL condition on `old` and `new` that holds if one of its queries raises an error.
+    /// Returns an SQL condition on `old` and `new` that is true if one of the trigger's SELECT
+    /// statements would raise an error. Returns `None` if none of them can.
     pub(crate) fn raises(&self) -> Option<String> {
         let queries = self.body.split(|token| token.is_sign(";"));
         let queries = queries.filter(|it| WriteStatement::of(it).is_none()).map(without_raise);
@@ -110,7 +118,8 @@ fn text_of(tokens: &[Token<'_>]) -> String {
     tokens.iter().map(|token| token.text).collect()
 }
 
-/// The text of a query, with [`RAISED`] for each error that it raises.
+/// Returns the text of a query in which each RAISE is replaced by [`RAISED`], or by NULL for
+/// `RAISE(IGNORE)`.
 fn without_raise(mut tokens: &[Token<'_>]) -> String {
     let mut text = String::new();
     while let Some(start) = tokens.iter().position(|token| token.is_word("RAISE")) {

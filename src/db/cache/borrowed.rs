@@ -1,8 +1,9 @@
-//! Keeps cached pages in memory that clients are not using, and moves them to a file on demand.
+//! Lets the write-back cache keep pages in memory that it borrows from the clients' share of the
+//! memory budget, and moves those pages to a temporary file when a client needs the memory.
 //!
-//! A client that needs the memory must not wait for the writer or for another read. So nobody gets
-//! the address of one of these pages: each read copies the page under a lock, and any thread can
-//! move all pages to a temporary file, where they keep their slots. The file's disk space is
+//! Such a client must not wait for the writer thread or for another read. The address of a borrowed
+//! page is therefore never handed out. Each read copies the page under a lock, so that any thread
+//! can move all pages to the file, where they keep their slot numbers. The file's disk space is
 //! allocated together with the memory, so that the move also succeeds on a full disk.
 
 use std::io;
@@ -19,11 +20,11 @@ use crate::os::fs::File;
 use crate::stats::{self, Stat};
 use crate::storage::pacing;
 
-/// Memory and disk space are taken in chunks of this size, a multiple of every page size. Each
-/// costs two system calls.
+/// Memory and disk space are allocated in chunks of this size, a multiple of every page size. Each
+/// chunk costs two system calls.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
-/// Lock `slots` before `content`.
+/// The pages stored under one loan of memory. Lock order: `slots` before `content`.
 pub(super) struct BorrowedPages {
     file: File,
     page_bytes: usize,
@@ -34,15 +35,15 @@ pub(super) struct BorrowedPages {
 #[derive(Default)]
 struct Slots {
     count: u32,
-    /// The last one is used first, because the processor may still have it in its cache.
+    /// The most recently freed slot is reused first, because it may still be in the CPU cache.
     free: Vec<u32>,
-    /// Set once a client has asked for the memory. No page is stored afterwards.
+    /// Set once the memory is reclaimed or an allocation fails. No page is stored afterwards.
     is_closed: bool,
 }
 
 enum Content {
     Memory(Vec<Mapping>, Loan),
-    /// The checksum of each slot.
+    /// The pages have moved to the file. Holds the checksum of each slot.
     File(Vec<u32>),
 }
 
@@ -52,7 +53,7 @@ impl BorrowedPages {
         Self { file, page_bytes, slots: Mutex::default(), content }
     }
 
-    /// Stores a page, and returns its slot.
+    /// Stores a page and returns its slot, or `None` if no more memory can be borrowed.
     pub(super) fn store(&self, bytes: &[u8]) -> Option<u32> {
         let mut slots = os::lock(&self.slots);
         if slots.is_closed {
@@ -78,7 +79,7 @@ impl BorrowedPages {
             let allocated = os::allocate(&self.file, start..start + CHUNK_BYTES as u64);
             let chunk =
                 if matches!(allocated, Ok(true)) { Mapping::new(CHUNK_BYTES, 0) } else { None };
-            // Each further attempt would enlarge the loan.
+            // Give up after a failure, because each further attempt would enlarge the loan.
             slots.is_closed = chunk.is_none();
             let Content::Memory(chunks, _) = &mut *self.content_mut() else { return None };
             chunks.push(chunk?);
@@ -111,13 +112,15 @@ impl BorrowedPages {
         self.offset(os::lock(&self.slots).count).next_multiple_of(CHUNK_BYTES as u64)
     }
 
-    /// Sends the file to the device. The checksums find what an error here has lost.
+    /// Writes the file back to the device. Errors are ignored, because the checksums detect any
+    /// lost data on the next read.
     pub(super) fn write_out(&self) {
         if !self.is_in_memory() {
             drop(pacing::write_in_pieces(&self.file));
         }
     }
 
+    /// Returns the index of the chunk that holds `slot`, and the slot's byte range in that chunk.
     fn locate(&self, slot: u32) -> (usize, Range<usize>) {
         let per_chunk = CHUNK_BYTES / self.page_bytes;
         let start = slot as usize % per_chunk * self.page_bytes;
@@ -151,7 +154,8 @@ impl BorrowedPages {
 impl Borrower for BorrowedPages {
     fn give_back(&self) -> io::Result<()> {
         os::lock(&self.slots).is_closed = true;
-        // Nothing changes the pages now, so reads and the writer continue during the write.
+        // The pages can no longer change, so a shared lock suffices. Reads and the writer thread
+        // continue while the file is written.
         let sums = match &*self.content() {
             Content::Memory(chunks, _) => self.write_chunks(chunks)?,
             Content::File(_) => return Ok(()),

@@ -1,18 +1,20 @@
-//! The write-back cache: committed pages that the database files do not have yet.
+//! The write-back cache: committed pages that have not been written to the database files yet.
 //!
-//! The log already holds each change durably. So an entry is applied to this cache, and a page that
-//! many entries change goes to the WAL once. After a crash, the log restores what the cache held.
+//! The Raft log already holds each change durably, so the writer thread applies an entry to this
+//! cache instead of the files. A later flush (`db::write_back`) writes the cached pages to SQLite's
+//! WAL, so a page that many entries change is written only once. After a crash, replaying the log
+//! restores what the cache held.
 //!
-//! The writer publishes a [`CacheVersion`] after each entry. A read keeps the one that it began
-//! with.
+//! The writer publishes a new [`CacheVersion`] after each entry. A read keeps the version that it
+//! began with, so it sees the database as of one entry and never waits for the writer.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `page_map` | finds a cached page by its number |
-//! | `slots` | where cached pages are kept: in memory, or beyond the budget in a temporary file |
-//! | `borrowed` | more memory for them, while clients do not need it |
-//! | `stored` | the pages in the main file and the WAL, as of one commit |
-//! | `pinned` | the versions that snapshots hold |
+//! | `slots` | stores cached pages in memory or, beyond the budget, in a temporary file |
+//! | `borrowed` | stores more pages in memory that clients are not using |
+//! | `stored` | reads the pages in the main file and the WAL, as of one commit |
+//! | `pinned` | the versions that long-lived snapshots hold |
 //! | `write_costs` | measures the device, and groups a checkpoint's pages into bursts |
 //! | `file` | the VFS through which a read connection sees a version |
 
@@ -38,31 +40,33 @@ pub(in crate::db) use slots::{CachedPage, PageSlots};
 pub(in crate::db) use stored::{OldReads, StoredPages};
 pub(in crate::db) use write_costs::WriteCosts;
 
-/// Cached pages by number. A clone shares them and costs nothing.
+/// Cached pages by page number. Cloning is cheap, because clones share the pages.
 pub(in crate::db) type CachedPages = page_map::PageMap<Arc<CachedPage>>;
 
-/// Why a page is read.
+/// The reason for reading a page, which decides how the in-memory read cache is used.
 #[derive(Clone, Copy)]
 pub(in crate::db) enum ReadPurpose {
-    /// SQL reads the page. After two such reads it is kept in memory for all readers.
+    /// SQL reads the page. After two such reads, the page is kept in memory for all readers.
     Lookup,
     /// The writer is about to replace the page, so the old version is not worth keeping.
     Change,
-    /// A snapshot reads the page. It must come from the file, or no scrub would find damage.
+    /// A snapshot reads the page. The read cache is bypassed, because a scrub (the periodic check
+    /// for corruption) must see damage in the file.
     Copy,
 }
 
-/// The database after one entry.
+/// The database after one entry: the cached pages, layered over the pages in the files.
 #[derive(Clone)]
 pub(in crate::db) struct CacheVersion {
-    /// It rises with every change.
+    /// Increases with every published change.
     number: u64,
     /// The index of the last entry that changed data. It is published together with the pages.
     pub(in crate::db) last_change: u64,
-    /// How many steps the cache has taken, and how many of them before the last flush began.
+    /// The number of steps applied to the cache so far. A step is the page changes of one entry.
     pub(in crate::db) steps: u64,
+    /// The value of `steps` when the last flush began.
     pub(in crate::db) older_steps: u64,
-    /// Pages in the database.
+    /// The size of the database in pages.
     pub(in crate::db) pages: u32,
     /// The pages that have changed since the last flush began.
     pub(in crate::db) newer: CachedPages,
@@ -76,15 +80,16 @@ impl CacheVersion {
         self.stored.page_bytes()
     }
 
-    /// Pages that the files lack. One that is both newer and older counts twice.
+    /// The number of pages that are not in the files yet. A page that is in both `newer` and
+    /// `older` counts twice.
     pub(in crate::db) fn cached(&self) -> usize {
         self.newer.size() + self.older.size()
     }
 
-    /// Reads a page from its byte `from` on. A page behind the end reads as zeros.
+    /// Reads part of a page, starting at byte `from`. A page past the end reads as zeros.
     pub(in crate::db) fn read(&self, number: u32, from: usize, into: &mut [u8]) -> io::Result<()> {
         if into.len() < self.page_bytes() {
-            // Only a whole page can be checked.
+            // Checksums cover whole pages, so the whole page must be read.
             let mut page = vec![0; self.page_bytes()];
             self.read(number, 0, &mut page)?;
             into.copy_from_slice(&page[from..from + into.len()]);
@@ -101,7 +106,7 @@ impl CacheVersion {
         into: &mut [u8],
     ) -> io::Result<()> {
         if number > self.pages {
-            // The maps and the files may still have it from before the database shrank.
+            // The maps and the files may still hold the page from before the database shrank.
             into.fill(0);
             return Ok(());
         }
@@ -111,17 +116,20 @@ impl CacheVersion {
         }
     }
 
-    /// Returns the address of a page in memory. It is valid as long as this version and the arena.
+    /// Returns the address of a page if it is in memory. The address is valid as long as this
+    /// version and `arena` (the shared read cache) are alive.
     fn fetch(&self, number: u32, arena: Option<&PageArena>) -> Option<*const u8> {
         self.changed(number).map_or_else(|| self.stored.fetch(number, arena?), |it| it.address())
     }
 
-    /// Whether the page is read from the main file. No checkpoint writes it while this is held.
+    /// Whether the page is read from the main file. If so, no checkpoint overwrites the page while
+    /// this version is held.
     pub(in crate::db) fn is_in_main(&self, number: u32) -> bool {
         self.changed(number).is_none() && self.stored.is_in_main(number)
     }
 
-    /// Goes on with files that hold the first `steps`, and drops the pages that are in them now.
+    /// Switches to `stored`, the files after a flush has committed the first `steps` steps, and
+    /// drops the cached pages that the files now contain.
     pub(in crate::db) fn note_commit(&mut self, steps: u64, stored: &Arc<StoredPages>) {
         assert!(steps <= self.steps, "a flush commits at each version that has cached pages");
         self.stored = Arc::clone(stored);
@@ -133,11 +141,13 @@ impl CacheVersion {
         }
     }
 
+    /// Returns the cached form of a page, or `None` if the page must be read from the files.
     pub(in crate::db) fn changed(&self, number: u32) -> Option<&Arc<CachedPage>> {
         self.newer.get(number).or_else(|| self.older.get(number))
     }
 
-    /// Returns a version of a page, if the cache or the files have it intact.
+    /// Returns the page with the number and checksum in `id`, if the cache or the files hold an
+    /// intact copy of it.
     pub(in crate::db) fn find(&self, id: PageId) -> Option<Vec<u8>> {
         let mut bytes = vec![0; self.page_bytes()];
         let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(id.page));
@@ -148,7 +158,8 @@ impl CacheVersion {
     }
 }
 
-/// The latest version of one database file. Clones share it, and only the writer changes it.
+/// The latest version of one database file. Clones share the version, and only the writer thread
+/// changes it.
 #[derive(Clone)]
 pub(in crate::db) struct WriteBackCache(Arc<Mutex<CacheVersion>>);
 
@@ -181,7 +192,7 @@ impl WriteBackCache {
         os::lock(&self.0).last_change
     }
 
-    /// Publishes the next version. `change` runs under the lock that every read begins with.
+    /// Publishes the next version. `change` runs under the lock that every read needs to begin.
     pub(in crate::db) fn publish<T>(&self, change: impl FnOnce(&mut CacheVersion) -> T) -> T {
         let mut version = os::lock(&self.0);
         version.number += 1;

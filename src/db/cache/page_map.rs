@@ -1,14 +1,17 @@
-//! A map by page number. A clone costs nothing, and a change copies only the nodes on its way.
+//! A persistent (copy-on-write) map keyed by page number, which holds the pages of each version of
+//! the write-back cache. Cloning is O(1), and an insert copies only the nodes on its path.
 //!
-//! Each read of a page asks here first, and mostly waits for memory. So a node holds its numbers
-//! and values itself. The persistent maps of libraries keep each entry behind pointers of its own.
+//! Every page read looks here first, and that lookup is dominated by CPU cache misses. Nodes
+//! therefore hold their keys and values inline, unlike the persistent maps of existing crates,
+//! which keep each entry behind further pointers.
 //!
-//! It is a radix tree with path compression. Neighbouring pages share a node, so the map of a busy
-//! table is small enough to stay in the processor's cache. Each node has at least two children.
+//! The map is a radix tree with path compression. Neighbouring pages share a node, so the map of a
+//! busy table is small enough to stay in the CPU cache. Each node has at least two children.
 
 use std::sync::Arc;
 
-/// Bits of a number that each level takes, the highest first. Wider nodes would be mostly empty.
+/// The bits of a page number that each level consumes, highest first. Wider nodes would be mostly
+/// empty.
 const BITS: u32 = 4;
 const WIDTH: usize = 1 << BITS;
 
@@ -22,7 +25,7 @@ pub(in crate::db) struct PageMap<T> {
 enum TrieSlot<T> {
     Empty,
     Entry(u32, T),
-    /// All numbers below it agree with `number` in the bits above those that select a child.
+    /// All keys in this subtree equal `number` in the bits above those that select a child.
     Node {
         number: u32,
         shift: u8,
@@ -35,8 +38,8 @@ const fn child_index(number: u32, shift: u8) -> usize {
 }
 
 impl<T> TrieSlot<T> {
-    /// Moves this slot into a new node that also has a place for `number`, which differs from the
-    /// slot's `own` number.
+    /// Moves this slot, whose key is `existing`, into a new node that also has a free child for the
+    /// different key `number`.
     fn split(&mut self, own: u32, number: u32) {
         let shift = (own ^ number).ilog2() / BITS * BITS;
         let shift = u8::try_from(shift).expect("it is below 32");
@@ -92,7 +95,7 @@ impl<T: Clone> PageMap<T> {
         }
     }
 
-    /// Visits all entries, in no useful order.
+    /// Visits all entries in an unspecified order.
     pub(in crate::db) fn for_each(&self, mut visit: impl FnMut(u32, &T)) {
         let mut left = vec![&self.root];
         while let Some(slot) = left.pop() {

@@ -1,7 +1,8 @@
-//! The versions of the cache that snapshots hold.
+//! Pins: the versions of the write-back cache that snapshots hold, for example during a backup.
 //!
-//! A snapshot may last for hours, and must not keep the cache's memory for so long. So the next
-//! flush commits once at each pinned version. That version then finds all its pages in the files.
+//! A snapshot may last for hours, and must not hold the cache's memory for that long. The next
+//! flush to the WAL therefore commits one transaction at each pinned version. After that commit,
+//! the pinned version reads all its pages from the files and releases its cached pages.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -11,10 +12,12 @@ use crate::db::files::header;
 use crate::db::files::page_sums::PageLocation;
 use crate::storage::pacing;
 
-/// The database after one entry. Its pages may move, but their bytes stay the same.
+/// The database after one entry. Its pages may move from the cache to the files, but their contents
+/// stay the same.
 pub(in crate::db) struct PinnedVersion {
     pub(super) cache: WriteBackCache,
-    /// Whether it began with cached pages. Any flush may give page 1 other counters.
+    /// Whether the version had cached pages when it was pinned. A flush may then change the
+    /// counters in page 1, so reads reset them to fixed values.
     resets_counters: bool,
 }
 
@@ -39,7 +42,8 @@ impl UnflushedPins {
         self.0.iter().filter_map(Weak::upgrade).map(|pinned| pinned.cache.version()).collect()
     }
 
-    /// Calls [`CacheVersion::note_commit`] for each.
+    /// Calls [`CacheVersion::note_commit`] on each pinned version, and forgets the versions that
+    /// have no cached pages left.
     pub(in crate::db) fn note_commit(&mut self, steps: u64, stored: &Arc<StoredPages>) {
         self.0.retain(|pinned| {
             pinned.upgrade().is_some_and(|pinned| {
@@ -53,12 +57,13 @@ impl UnflushedPins {
 }
 
 impl PinnedVersion {
-    /// Where the pages are now. It must not be kept for long.
+    /// Returns the current location of the pages. Do not hold the result for long, because it keeps
+    /// cached pages alive.
     pub(in crate::db) fn version(&self) -> CacheVersion {
         self.cache.version()
     }
 
-    /// Reads a whole page, and checks it.
+    /// Reads a whole page and verifies its checksum.
     pub(super) fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
         pacing::scan(|| self.version().read_for(ReadPurpose::Copy, number, into))?;
         if number == 1 && self.resets_counters {
@@ -67,7 +72,8 @@ impl PinnedVersion {
         Ok(())
     }
 
-    /// Fills `into` with whole pages from `first` on, and checks them. The `unused` page is zeros.
+    /// Fills `into` with consecutive pages starting at `first`, and verifies their checksums. The
+    /// page numbered `unused` is filled with zeros.
     pub(in crate::db) fn read_pages(
         &self,
         first: u32,
@@ -76,7 +82,7 @@ impl PinnedVersion {
     ) -> io::Result<()> {
         let version = self.version();
         let sums = version.stored.sums();
-        // One bad sector fails the large read. The check then reads each page by itself.
+        // One bad sector fails the whole read. The checks below then read each page separately.
         pacing::scan(|| sums.read(version.stored.main(), PageLocation::Main(first), into))?;
         for (bytes, number) in into.chunks_mut(version.page_bytes()).zip(first..) {
             if number == unused {

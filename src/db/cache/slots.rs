@@ -1,7 +1,9 @@
-//! Keeps the cache's pages: in its own memory, then in borrowed memory, then in a temporary file.
+//! Stores the pages of the write-back cache in fixed-size slots. There are three tiers, tried in
+//! order: the cache's own memory, memory borrowed from the clients' budget, and a temporary file.
 //!
-//! The file's slots are reused, so they mostly stay in the kernel's cache and spare the device. On
-//! a slow device they are used in runs, because scattered writes of them would hold up the log.
+//! Slots in the file are reused, so they mostly stay in the kernel's page cache and cause few
+//! device writes. On a slow device they are allocated in consecutive runs, because scattered writes
+//! would delay the syncs of the Raft log.
 
 #![allow(unsafe_code, reason = "pages in memory are slots of one mapping")]
 
@@ -23,26 +25,28 @@ use crate::stats::{self, Stat};
 use crate::storage::{durable, pacing};
 
 /// An attempt to borrow memory creates a file and trims the heap. After a failure, for example on a
-/// file system without `fallocate`, this many pages pass before the next attempt.
+/// file system without `fallocate`, the next attempt is delayed by this many pages.
 const PAGES_AFTER_FAILED_LOAN: usize = 16_384;
 
-/// The memory that a page takes in a map, wherever its content is.
+/// The memory overhead of one page in a page map, wherever its content is stored.
 const ENTRY_BYTES: usize = 192;
 
-/// The most memory that is set aside for the entries of pages in the file. It is enough for a full
-/// cache of pages of the usual size.
+/// The most memory that is reserved for the map entries of pages in the file. This is enough for a
+/// full cache at the usual page size.
 const ENTRIES_BYTES_MAX: usize = 8 << 20;
 
-/// A pool shrinks once this much at its end is free. Steady writes soon reuse a smaller part.
+/// A pool shrinks once this many bytes at its end are free. Steady writes would soon reuse a
+/// smaller amount.
 const UNUSED_BYTES_MAX: u64 = 64 << 20;
 
-/// The least slots in a row that are worth a seek on a slow device.
+/// The minimum number of consecutive slots that is worth a seek on a slow device.
 const RUN_SLOTS: u32 = 256;
 
-/// Without such a run, the file grows until it has this many free slots for each one in use.
+/// If no such run is free, the file grows until it has this many free slots per used slot.
 const FREE_PER_USED_MAX: usize = 3;
 
-/// The memory of all pages. Old reads keep theirs after a database is replaced, so it is one count.
+/// The memory used by all cached pages. The count is global because running reads keep their pages
+/// after the database is replaced.
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The storage for the pages of one database.
@@ -52,22 +56,22 @@ pub(in crate::db) struct PageSlots {
     memory_bytes_max: usize,
     memory: Mutex<SlotPool<Mapping>>,
     spare: Arc<SpareMemory>,
-    /// It exists while one of its pages does.
+    /// The current loan, which lives as long as any of its pages.
     borrowed: Mutex<Weak<BorrowedPages>>,
-    /// How many more pages do without a loan, because the last attempt failed.
+    /// The number of pages to store before trying to borrow again, after a failed attempt.
     pages_until_loan: AtomicUsize,
     spill: Mutex<SlotPool<File>>,
 }
 
-/// The slots of a mapping or of a file.
+/// Allocates the slots of a memory mapping or of a file.
 struct SlotPool<T> {
-    /// It exists while a slot is in use.
+    /// The mapping or file. It exists only while a slot is in use.
     store: Option<Arc<T>>,
-    /// The slots up to the last one in use.
+    /// The number of slots up to and including the last one in use.
     count: u32,
-    /// The lowest is used first, so that the end of the pool becomes free.
+    /// The lowest free slot is used first, so that the end of the pool becomes free.
     free: BTreeSet<u32>,
-    /// The slots that take memory or disk space.
+    /// The number of slots that occupy memory or disk space.
     length: u32,
     /// The slots that `next_in_run` tries next.
     run: Range<u32>,
@@ -76,7 +80,8 @@ struct SlotPool<T> {
 impl<T> SlotPool<T> {
     const EMPTY: Self = Self { store: None, count: 0, free: BTreeSet::new(), length: 0, run: 0..0 };
 
-    /// Returns a free slot, behind the last one if it can. `None` stands for the lowest.
+    /// Returns a free slot, if possible the one after the previous result. `None` means that the
+    /// caller should use the lowest free slot.
     fn next_in_run(&mut self) -> Option<u32> {
         if self.run.is_empty() || self.run.start > self.count {
             let ends = self.free.iter().skip(RUN_SLOTS as usize - 1);
@@ -89,7 +94,8 @@ impl<T> SlotPool<T> {
         self.run.next().filter(|slot| *slot == self.count || self.free.contains(slot))
     }
 
-    /// Takes the free slot `wanted`, or else the lowest.
+    /// Allocates the free slot `wanted`, or the lowest free slot for `None`. Calls `open` to create
+    /// the store if necessary, and returns `None` if that fails.
     fn take(
         &mut self,
         wanted: Option<u32>,
@@ -108,7 +114,8 @@ impl<T> SlotPool<T> {
         Some((self.store.clone()?, slot))
     }
 
-    /// Calls `cut` with the slots that are left, if much at the end has become free.
+    /// Frees a slot. If much of the pool's end is then free, calls `cut` with the number of slots
+    /// to keep.
     fn release(&mut self, slot: u32, page_bytes: usize, cut: impl FnOnce(u32)) {
         let was_in_use = self.free.insert(slot);
         debug_assert!(was_in_use && slot < self.count, "a slot is freed once");
@@ -132,11 +139,11 @@ pub(in crate::db) struct CachedPage {
 }
 
 enum PageStorage {
-    /// The slot.
+    /// The mapping and the slot number.
     Memory(Arc<Mapping>, u32),
-    /// The slot.
+    /// The loan and the slot number.
     Borrowed(Arc<BorrowedPages>, u32),
-    /// The slot, and the page's checksum.
+    /// The file, the slot number and the page's checksum.
     File(Arc<File>, u32, u32),
 }
 
@@ -161,7 +168,7 @@ impl PageSlots {
         Self { spare: Arc::clone(spare), ..self }
     }
 
-    /// How many pages fit for certain, if no old read holds any.
+    /// The number of pages that are guaranteed to fit, provided that no old read still holds pages.
     pub(in crate::db) fn pages_max(&self) -> usize {
         let in_memory = self.memory_bytes_max / (self.slot_bytes() + ENTRY_BYTES);
         in_memory.max(self.entries_bytes() / ENTRY_BYTES)
@@ -178,7 +185,8 @@ impl PageSlots {
         reserved + self.offset(spill.count) - (spill.free.len() * self.page_bytes) as u64
     }
 
-    /// Sends the temporary file to the device. The checksums find what an error here has lost.
+    /// Writes the temporary files back to the device. Errors are ignored, because the checksums
+    /// detect any lost data on the next read.
     pub(in crate::db) fn write_out(&self) {
         let file = os::lock(&self.spill).store.clone();
         drop(file.map(|file| pacing::write_in_pieces(&file)));
@@ -230,7 +238,7 @@ impl PageSlots {
         os::lock(&self.borrowed).upgrade()
     }
 
-    /// Begins a loan, and stores its first page.
+    /// Borrows memory and stores `bytes` as its first page. Returns the loan and the slot.
     fn borrow_for(&self, bytes: &[u8]) -> Option<(Arc<BorrowedPages>, u32)> {
         let count_down = |pages: usize| pages.checked_sub(1);
         if self
@@ -303,10 +311,10 @@ impl CachedPage {
         Some(self.slots.address(mapping, *slot))
     }
 
-    /// Its bytes, if they are in memory.
+    /// Returns the page's bytes if they are in the cache's own memory.
     pub(in crate::db) fn bytes(&self) -> Option<&[u8]> {
         let address = self.address()?;
-        // SAFETY: nobody writes the slot until this page has given it back.
+        // SAFETY: the slot is not written again until this page is dropped.
         Some(unsafe { std::slice::from_raw_parts(address, self.slots.page_bytes) })
     }
 
@@ -323,7 +331,7 @@ impl CachedPage {
         }
     }
 
-    /// Whether reading it needs no system call.
+    /// Whether the page can be read without a system call.
     pub(in crate::db) fn is_in_memory(&self) -> bool {
         match &self.content {
             PageStorage::Memory(..) => true,
@@ -336,7 +344,7 @@ impl CachedPage {
 /// Reads a page of a temporary file, and fails unless it has the checksum `sum`.
 pub(super) fn read_checked(file: &File, offset: u64, sum: u32, into: &mut [u8]) -> io::Result<()> {
     file.read_exact_at(into, offset)?;
-    // The writer exits if this lasts, and the next start takes the page from the log.
+    // If this error persists, the writer exits, and the next start replays the page from the log.
     if checksum::sum(into) != sum {
         return Err(io::Error::other("a page in the cache's temporary file has changed"));
     }
@@ -348,19 +356,20 @@ impl Drop for CachedPage {
         let slots = &self.slots;
         match &self.content {
             PageStorage::Memory(mapping, slot) => {
-                // SAFETY: the slots behind `count` are free, and the lock keeps them so.
+                // SAFETY: the slots from `count` on are free, and the lock keeps them free.
                 let cut =
                     |count| unsafe { mapping.release_from(count as usize * slots.slot_bytes()) };
                 os::lock(&slots.memory).release(*slot, slots.page_bytes, cut);
             }
             PageStorage::Borrowed(borrowed, slot) => borrowed.free(*slot),
             PageStorage::File(file, slot, _) => {
-                // If this fails, the file only stays larger.
+                // A failure is harmless: the file just stays larger.
                 let cut = |count| drop(file.set_len(slots.offset(count)));
                 os::lock(&slots.spill).release(*slot, slots.page_bytes, cut);
             }
         }
-        // Only now, so that the mapping has a slot for each page that the count allows.
+        // Decrement only after freeing the slot, so that the mapping has a slot for each page that
+        // `USED_BYTES` admits.
         USED_BYTES.fetch_sub(slots.memory_bytes(&self.content), Ordering::Release);
     }
 }

@@ -1,8 +1,10 @@
-//! Reads the pages that the main file and the WAL held at one commit, without a connection.
+//! Reads the database as it was in the main file and the WAL at one commit, without a SQLite
+//! connection. This is the layer below the write-back cache: it serves every page that is not
+//! cached. It also copies WAL frames to the main file for a background checkpoint.
 //!
-//! It takes none of SQLite's locks. So no checkpoint may copy later frames while a [`StoredPages`]
-//! is in use. The WAL may start over at any time, because the main file then holds all of its
-//! frames.
+//! These reads take none of SQLite's read locks, so no checkpoint may copy later frames while a
+//! [`StoredPages`] is in use (`OldReads` tracks that). The WAL may restart at any time, because the
+//! main file then holds all of its frames.
 
 use std::io;
 use std::ops::Range;
@@ -25,12 +27,12 @@ use crate::os::fs::{File, OpenOptions};
 use crate::stats::{self, Stat};
 use crate::storage::{durable, pacing};
 
-/// The bytes of the main file that a connection locks (SQLite: os.h, `SHARED_FIRST`). One that gets
-/// them exclusively copies the WAL at its close, and deletes it.
+/// The byte range of the main file that a connection locks (SQLite: os.h, `SHARED_FIRST`). A
+/// closing connection that can lock the range exclusively checkpoints the WAL and deletes it.
 const SHARED_LOCK: Range<i32> = (1 << 30) + 2..(1 << 30) + 512;
 
-/// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
-/// as long as the writer's connection.
+/// Closing any descriptor of the main file or the WAL index drops SQLite's POSIX locks on that
+/// file. These files therefore stay open as long as the writer's connection does.
 struct DatabaseFiles {
     main: File,
     wal: File,
@@ -44,12 +46,12 @@ impl Drop for DatabaseFiles {
     }
 }
 
-/// The database in its files.
+/// The pages in the main file and the WAL, as of one commit.
 pub(in crate::db) struct StoredPages {
     files: Arc<DatabaseFiles>,
     pages: u32,
     at: WalPosition,
-    /// Each page that is in the WAL, with its last frame. Sorted.
+    /// The page number and last frame of each page in the WAL, sorted by page number.
     frames: Vec<(u32, u32)>,
     /// Whether the main file is known to hold all of `frames`.
     is_copied: AtomicBool,
@@ -60,7 +62,7 @@ pub(in crate::db) struct StoredPages {
 pub(in crate::db) struct OldReads(Vec<Weak<StoredPages>>);
 
 impl OldReads {
-    /// Adds the reads of a state that a commit has just replaced.
+    /// Tracks the reads of `stored`, the state that a commit has just replaced.
     pub(in crate::db) fn add(&mut self, stored: &Arc<StoredPages>) {
         self.0.retain(|stored| stored.strong_count() > 0);
         self.0.push(Arc::downgrade(stored));
@@ -68,14 +70,15 @@ impl OldReads {
 
     pub(in crate::db) fn exist(&self) -> bool {
         let exist = self.0.iter().any(|stored| stored.strong_count() > 0);
-        // The count is a relaxed load, and a checkpoint must write after the last read has ended.
+        // `strong_count` is a relaxed load. The fence orders a checkpoint's writes after the end of
+        // the last read.
         fence(Ordering::Acquire);
         exist
     }
 }
 
 impl StoredPages {
-    /// Opens the files of a database that the writer's connection has read.
+    /// Opens the files of a database. The writer's connection must have read the database before.
     pub(in crate::db) fn open(sums: PageSums, pages: u32) -> io::Result<Self> {
         let path = sums.database();
         let open = |path: &Path, writes| {
@@ -88,8 +91,9 @@ impl StoredPages {
             index: open(&wal::shared_memory_of(path), false)?,
             sums,
         };
-        // A loaded file is also a body, so whoever closes that drops SQLite's own lock. That lock
-        // is all there is before Linux 3.15, where this call fails.
+        // A loaded database file is also open as the detached body of its log entry, and closing
+        // that descriptor drops SQLite's own lock. Before Linux 3.15 this call fails, and SQLite's
+        // lock is the only protection.
         os::lock_shared(&files.main, SHARED_LOCK).ok();
         Self::of(Arc::new(files), pages, WalPosition::default(), Vec::new()).after(pages)
     }
@@ -98,7 +102,7 @@ impl StoredPages {
         Self { files, pages, at, frames, is_copied: AtomicBool::new(false) }
     }
 
-    /// Returns the state after the last commit, which has left this many pages.
+    /// Returns the state after the latest commit, which left the database with `pages` pages.
     pub(in crate::db) fn after(&self, pages: u32) -> io::Result<Self> {
         let at = self.position()?;
         let continues = at.salts == self.at.salts && at.copied < self.at.frames;
@@ -108,44 +112,46 @@ impl StoredPages {
         let mut frames = Vec::with_capacity(known.len() + added.len());
         frames.extend(added.into_iter().zip(from..at.frames).rev());
         frames.extend(known);
-        // The sort is stable, so the last frame of a page comes first and stays.
+        // The sort is stable, so the last frame of each page comes first and survives the dedup.
         frames.sort_by_key(|(page, _)| *page);
         frames.dedup_by_key(|(page, _)| *page);
         frames.shrink_to_fit();
         Ok(Self::of(Arc::clone(&self.files), pages, at, frames))
     }
 
-    /// Where the WAL stands now.
+    /// Reads the current position of the WAL from the WAL index.
     pub(in crate::db) fn position(&self) -> io::Result<WalPosition> {
         WalPosition::read(&self.files.index)
     }
 
-    /// Notices that a checkpoint has copied everything, which makes reads faster. It must be the
-    /// state after the last commit.
+    /// Checks whether a checkpoint has copied all frames, so that reads can skip the WAL. Call this
+    /// only on the state after the latest commit.
     pub(in crate::db) fn note_copied(&self) {
         if self.position().is_ok_and(|at| at.copied == at.frames) {
             self.is_copied.store(true, Ordering::Release);
         }
     }
 
-    /// Whether the checkpoint that SQLite has just begun was free to copy all frames. Each later
-    /// read then takes their pages from the WAL, until a checkpoint ends or a transaction commits.
+    /// Whether the checkpoint that SQLite has just begun was allowed to copy all frames. If so,
+    /// every later read takes those pages from the WAL until a checkpoint ends or a transaction
+    /// commits.
     pub(in crate::db) fn may_copy_all(&self) -> bool {
         wal_index::attempted(&self.files.index).is_ok_and(|frames| frames == self.at.frames)
     }
 
-    /// The sorted pages that the main file may lack.
+    /// The sorted numbers of the pages that may not have been copied to the main file yet.
     pub(in crate::db) fn uncopied(&self) -> Vec<u32> {
         let frames = if self.frames_in_use() == 0 { &[][..] } else { &self.frames };
         frames.iter().map(|(page, _)| *page).filter(|page| *page <= self.pages).collect()
     }
 
-    /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
-    /// trouble, so that a bad frame is healed and a full disk is reported as usual.
+    /// Continues the checkpoint that SQLite has begun (see `may_copy_all`), on any thread. At the
+    /// first problem it leaves the rest to SQLite, so that a bad frame is repaired and a full disk
+    /// is reported as usual.
     ///
-    /// Each burst reaches the device before the next is written. Otherwise the kernel could send
-    /// thousands of pages at once. `on_burst` sees the pages that are left, and says whether to go
-    /// on. An error is that of a failed sync.
+    /// Each burst of pages reaches the device before the next is written, because the kernel could
+    /// otherwise send thousands of pages at once. `on_burst` receives the remaining pages and
+    /// returns whether to continue. An error means that a sync failed.
     pub(in crate::db) fn copy_rest(
         &self,
         slices: &mut SlicedCheckpoint,
@@ -188,8 +194,9 @@ impl StoredPages {
         self.main().write_all_at(bytes, self.sums().offset(PageLocation::Main(page))).ok()
     }
 
-    /// Brings these pages into the kernel's cache, and the place of these frames of the next
-    /// transaction. It checks nothing, and leaves errors to whoever needs the bytes.
+    /// Reads `pages` into the kernel's page cache, and also the WAL regions where the next
+    /// transaction will write its `frames`. Nothing is verified, and errors are left to the later
+    /// read that needs the bytes.
     pub(in crate::db) fn prefetch(&self, pages: impl Iterator<Item = u32>, frames: Range<usize>) {
         let location =
             |page| self.frame_of(page).map_or(PageLocation::Main(page), PageLocation::Frame);
@@ -203,7 +210,7 @@ impl StoredPages {
         }
     }
 
-    /// The frames that the next transaction is likely to leave in the WAL before its own.
+    /// The number of frames that will probably precede those of the next transaction in the WAL.
     pub(in crate::db) fn frames_in_use(&self) -> usize {
         if self.is_copied.load(Ordering::Relaxed) { 0 } else { self.at.frames as usize }
     }
@@ -228,14 +235,14 @@ impl StoredPages {
         &self.files.wal
     }
 
-    /// Each page that is in the WAL with its checksum, and the database's number of pages.
+    /// Returns the number and checksum of each page in the WAL, and the database's page count.
     pub(in crate::db) fn in_wal(&self) -> (Vec<(u32, u32)>, u32) {
         let ids =
             self.frames.iter().filter_map(|(_, frame)| self.sums().in_wal(self.at.salts, *frame));
         (ids.map(|id| (id.page, id.sum)).collect(), self.pages)
     }
 
-    /// Reads a whole page, and checks it.
+    /// Reads a whole page and verifies its checksum.
     pub(super) fn read(
         &self,
         purpose: ReadPurpose,
@@ -256,7 +263,7 @@ impl StoredPages {
         {
             sums.read(wal, PageLocation::Frame(frame), into)?;
             match sums.check_as(PageLocation::Frame(frame), id, into) {
-                // The WAL has started over meanwhile.
+                // The WAL has restarted meanwhile, so the page is now in the main file.
                 Err(_) if sums.in_wal(self.at.salts, frame).is_none() => {}
                 checked => return checked,
             }
@@ -274,7 +281,7 @@ impl StoredPages {
         Ok(())
     }
 
-    /// Pins a page that is in the arena, and returns its address.
+    /// Pins a page in `arena` (the shared read cache) and returns its address, if it is there.
     pub(super) fn fetch(&self, number: u32, arena: &PageArena) -> Option<*const u8> {
         if self.is_in_main(number) { arena.pin(number) } else { None }
     }
@@ -283,7 +290,7 @@ impl StoredPages {
         number <= self.pages && self.frame_of(number).is_none()
     }
 
-    /// The last frame of a page that the main file may lack.
+    /// Returns the last WAL frame of a page, or `None` if the main file has the page.
     fn frame_of(&self, number: u32) -> Option<u32> {
         if self.is_copied.load(Ordering::Acquire) {
             return None;
@@ -292,7 +299,8 @@ impl StoredPages {
         Some(self.frames[at].1)
     }
 
-    /// Reads a version of a page from wherever the files have it intact. It heals nothing.
+    /// Reads the page with the number and checksum in `id` from any location that holds it intact,
+    /// and returns whether there was one. Nothing is repaired.
     pub(super) fn find(&self, id: PageId, into: &mut [u8]) -> bool {
         let DatabaseFiles { main, wal, sums, .. } = &*self.files;
         sums.locations_of(id).into_iter().any(|location| {

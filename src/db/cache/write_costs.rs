@@ -1,37 +1,43 @@
-//! What writes cost on this device, and how a checkpoint therefore groups its pages into bursts.
+//! Estimates how long writes take on this device, so that a checkpoint can group its pages into
+//! bursts that are short enough not to hold up the syncs of the Raft log.
 //!
-//! On an SD card, a write at a new place costs as much as 10 to 50 pages in a row. The unchanged
-//! pages between two changed ones are skipped all the same: a power cut can garble a page that is
-//! being written, and no WAL would hold those.
+//! The model is a cost per page plus a cost per seek, and the seek cost is measured from each
+//! burst. On an SD card, a seek costs as much as 10 to 50 consecutive pages. Unchanged pages
+//! between two changed ones are nevertheless skipped, because a power cut can corrupt a page that
+//! is being written, and the WAL would have no copy of it.
 
 use std::time::Duration;
 
-/// A sync of the log waits for one burst. Shorter ones would cost a flash device its speed.
+/// The target duration of a burst. A sync of the log waits for at most one burst, but shorter
+/// bursts would reduce the throughput of a flash device.
 const BURST: Duration = Duration::from_millis(32);
 
-/// The first estimate of a seek. One that has sunk to zero can grow again from this.
+/// The initial estimate of a seek. It is also the lowest cap on a measurement, so that an estimate
+/// that has fallen to zero can grow again.
 const SEEK_AT_FIRST: Duration = Duration::from_millis(1);
 
-/// A measurement is this part of the next estimate. It also counts as this many times the last
-/// estimate at most, so that one stall changes little.
+/// A measurement has the weight `1 / SMOOTHING` in the next estimate. It is also capped at this
+/// multiple of the previous estimate, so that one stall has little effect.
 const SMOOTHING: u32 = 4;
 
-/// The time that a start may spend on the pages of one checkpoint. The log takes a second more.
+/// The time that a restart may spend on the pages of one checkpoint. The Raft log adds another
+/// second.
 const RESTART: Duration = Duration::from_secs(3);
 
-/// A start reads the marked WAL in a row, and as many scattered pages for the entries behind it. On
-/// a card of the class A1, one of each takes as long as writing this many pages in a row.
+/// A restart reads the WAL of the last checkpoint sequentially, and equally many scattered pages to
+/// replay the later entries. On a class A1 SD card, one read of each kind takes as long as writing
+/// this many consecutive pages.
 const RESTART_COST_PAGES: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::db) struct WriteCosts {
-    /// Writing a page behind the last one.
+    /// The time to write a page directly after the previous one.
     pub(in crate::db) page: Duration,
-    /// What a write at another place costs more.
+    /// The extra time for a write at any other position.
     pub(in crate::db) seek: Duration,
 }
 
-/// The next pages to write.
+/// A group of pages that are written together, as counts of pages and seeks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Burst {
     pub(super) changed: u32,
@@ -39,25 +45,25 @@ pub(super) struct Burst {
 }
 
 impl Default for WriteCosts {
-    /// A good card, until the device is measured.
+    /// Assumes a good SD card until the device has been measured.
     fn default() -> Self {
         Self { page: Duration::from_micros(200), seek: SEEK_AT_FIRST }
     }
 }
 
 impl WriteCosts {
-    /// The size of a checkpoint after which a start is quick.
+    /// The largest checkpoint, in pages, that still allows a quick restart.
     pub(in crate::db) fn pages_for_restart(&self) -> usize {
         let each = (self.page * RESTART_COST_PAGES).as_nanos().max(1);
         usize::try_from(RESTART.as_nanos() / each).unwrap_or(usize::MAX)
     }
 
-    /// The first burst of the sorted `pages`, which follow the page `last`.
+    /// Returns the first burst of the sorted `pages`. `last` is the page that was written before.
     pub(super) fn burst(&self, last: u32, pages: &[u32]) -> Burst {
         self.within(BURST, last, pages)
     }
 
-    /// The time that all of the sorted `pages` take.
+    /// Estimates the time to write all of the sorted `pages`.
     pub(in crate::db) fn time_for(&self, pages: &[u32]) -> Duration {
         self.time_of(self.within(Duration::MAX, 0, pages))
     }
@@ -78,7 +84,7 @@ impl WriteCosts {
         self.page * changed + self.seek * seeks
     }
 
-    /// Learns from the time that the device took for a burst.
+    /// Updates the seek estimate from `writing`, the time that the device took for `burst`.
     pub(super) fn note(&mut self, burst: Burst, writing: Duration) {
         let seeking = writing.saturating_sub(self.page * burst.changed);
         if let Some(seek) = seeking.checked_div(burst.seeks) {

@@ -1,4 +1,9 @@
-//! Holds the events of one log entry, and drops those of changes that are rolled back.
+//! Buffers the change data capture events of one log entry while the leader runs its SQL.
+//!
+//! Events are appended to a byte stream that spills to a temporary file. The buffer remembers the
+//! offset at which the transaction and each savepoint began, and truncates the stream on a
+//! rollback. Once an entry's events exceed the size limit, a single `UNKNOWN` event replaces the
+//! rest.
 
 use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
@@ -10,11 +15,11 @@ use crate::os;
 /// Events are buffered up to this size, so that a large statement needs few system calls.
 const TAIL_BYTES: usize = 64 << 10;
 
-/// An entry may always have this many bytes of events. They need no file.
+/// An entry may always have this many bytes of events, because they need no temporary file.
 const ENTRY_BYTES_MIN: u64 = 1 << 20;
 
-/// Beyond that, they may take one part in this many of the free disk space. They exist three times
-/// on their way, and the write itself needs disk space.
+/// Beyond `ENTRY_BYTES_MIN`, events may use the free disk space divided by this number. They are
+/// stored three times before delivery, and the write itself also needs disk space.
 const SHARE_OF_DISK: u64 = 6;
 
 const TOO_MANY: &str = concat!(
@@ -28,19 +33,20 @@ pub(super) struct EventBuffer {
     bytes_max: u64,
     /// The size limit of this entry, once it is large enough to need one.
     limit: Option<u64>,
-    /// The start of the notice that replaces all further events.
+    /// The offset of the `TOO_MANY` notice, which replaces all further events.
     notice: Option<u64>,
     stored: SpooledFile,
     stored_bytes: u64,
     tail: Vec<u8>,
-    /// The end of the kept events, and of those that have gone into an entry.
+    /// The end of the events at the last call of `keep`.
     kept: u64,
+    /// The end of the events that have already been moved into an entry.
     taken: u64,
     /// The start of the open transaction.
     transaction: Option<u64>,
-    /// The start of each savepoint, by SQLite's number.
+    /// The start of each savepoint, indexed by SQLite's savepoint number.
     savepoints: Vec<u64>,
-    /// A callback cannot report an error, so the error waits here.
+    /// The first I/O error. A callback cannot report errors, so `take_kept` returns it later.
     failure: Option<io::Error>,
 }
 
@@ -119,12 +125,14 @@ impl EventBuffer {
         }
     }
 
-    /// Marks the events so far as those of the kept part of a batch.
+    /// Ends the first part of a batch that is split into several entries. `take_kept` returns the
+    /// events up to this point.
     pub(super) fn keep(&mut self) {
         self.kept = self.end();
     }
 
-    /// Writes the kept events to `into` and returns their size. `take` then gives the others.
+    /// Moves the events up to the last `keep` to `into`, and returns their size in bytes. `take`
+    /// then returns the remaining events.
     pub(super) fn take_kept(&mut self, into: &mut impl Write) -> io::Result<u64> {
         self.failure.take().map_or(Ok(()), Err)?;
         let (start, end) = (self.taken, self.kept);

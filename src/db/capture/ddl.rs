@@ -1,8 +1,10 @@
-//! Finds the tables whose rows a schema statement or VACUUM has changed.
+//! Finds the tables whose rows a schema statement or VACUUM has changed, so that change data
+//! capture can tell receivers to read those tables again.
 //!
-//! `DROP TABLE`, `ALTER TABLE` and `CREATE TABLE ... AS` change rows without SQLite's hook, and
-//! `VACUUM` may give them new ids. So the tables are compared before and after such a statement,
-//! without a scan.
+//! `DROP TABLE`, `ALTER TABLE` and `CREATE TABLE ... AS` change rows without calling SQLite's
+//! pre-update hook, and `VACUUM` may renumber rows. A summary of each affected table (its columns
+//! and row id bounds) is therefore compared before and after such a statement, which needs no table
+//! scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,18 +17,19 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 
-/// The words that can name a table. `ALTER TABLE main.a RENAME TO b` has the most.
+/// The number of leading words of a statement that can contain a table name.
+/// `ALTER TABLE main.a RENAME TO b` has the most.
 const WORDS_MAX: usize = 7;
 
-/// What a receiver of events knows of a table with rows.
+/// The properties of a non-empty table whose change a receiver of events would notice.
 #[derive(Default)]
 struct TableSummary {
     columns: Vec<String>,
-    /// The lowest and the highest row id. VACUUM counts from 1, so new ids change one of them.
+    /// The lowest and highest row id. VACUUM renumbers from 1, so renumbering changes one of them.
     rowid_bounds: Vec<Value>,
 }
 
-/// The tables with rows and events that a statement may change, by name.
+/// Summaries of the non-empty captured tables that a statement may change, by table name.
 #[derive(Default)]
 pub(super) struct TableSummaries(BTreeMap<String, TableSummary>);
 
@@ -46,7 +49,8 @@ fn is_vacuum(sql: &str) -> bool {
 }
 
 impl TableSummaries {
-    /// `describe` gives `None` for a table without events.
+    /// Summarises the tables that `sql` may change. `describe` returns `None` for a table that is
+    /// not captured.
     pub(super) fn take(
         connection: &Connection,
         sql: &str,
@@ -54,7 +58,7 @@ impl TableSummaries {
     ) -> Result<Self> {
         let (words, is_vacuum) = (scan::words(sql, WORDS_MAX), is_vacuum(sql));
         let is_meant = |name: &str| {
-            // A word has the quotes inside a name doubled.
+            // Quotes inside a name are doubled in SQL, so such a name would match no word.
             is_vacuum
                 || name.contains(['"', '\'', '`'])
                 || words.iter().any(|word| word.eq_ignore_ascii_case(name))
@@ -68,7 +72,7 @@ impl TableSummaries {
         let mut summaries = Self::default();
         for name in names.filter_map(Result::transpose).collect::<Result<Vec<_>>>()? {
             let Some(table) = describe(&name)? else { continue };
-            // A table that cannot be read may have rows.
+            // If the table cannot be read, assume that it has rows.
             let outline = summary(connection, &name, table, is_vacuum);
             let outline = outline.unwrap_or_else(|_| Some(TableSummary::default()));
             summaries.0.extend(outline.map(|outline| (name, outline)));
@@ -78,7 +82,7 @@ impl TableSummaries {
 
     /// The tables whose rows `sql` has changed between these summaries and `after`.
     pub(super) fn changed<'s>(&'s self, after: &'s Self, sql: &str) -> Vec<&'s str> {
-        // A new type may convert the values.
+        // Redefining a column's type may convert the stored values.
         let redefined = Redefinition::of(sql).map(|redefinition| redefinition.table);
         let is_same = |name: &str| {
             !redefined.as_ref().is_some_and(|table| table.eq_ignore_ascii_case(name))
@@ -108,7 +112,7 @@ fn summary(
     }
     let mut rowid_bounds = Vec::new();
     if with_bounds && table.has_rowid {
-        // A column of the user may have taken one of these names.
+        // Try every alias, because a user column may shadow some of them.
         for end in ["min", "max"] {
             for alias in ["rowid", "oid", "_rowid_"] {
                 let sql = format!("SELECT {end}({alias}) FROM main.{name}");

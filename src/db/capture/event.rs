@@ -1,4 +1,4 @@
-//! Encodes a changed row as an event: one line of JSON, in rqlite's format.
+//! Encodes a changed row as a change data capture event: one line of JSON, in rqlite's format.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,13 +7,14 @@ use serde_json::Value;
 
 use super::hooks::{RowChange, RowImage, RowOperation};
 
-/// A larger event has no values. Every node holds an event in memory several times.
+/// A larger event is sent without values, because every node holds several copies of an event in
+/// memory.
 const EVENT_BYTES_MAX: usize = 8 << 20;
 
 /// The parts of a table's definition that its events need.
 pub(super) struct CapturedTable {
     pub(super) has_rowid: bool,
-    /// The number and the JSON string of each column to report.
+    /// The index of each column to report, and its name as a JSON string.
     pub(super) columns: Vec<(i32, String)>,
 }
 
@@ -28,7 +29,7 @@ enum EventValuesError<'a> {
     TooLarge,
 }
 
-/// Encodes a change. If its values cannot be reported, the field `error` says why.
+/// Encodes a change. If its values cannot be reported, the event's `error` field has the reason.
 pub(super) fn encode_event(
     change: &RowChange<'_>,
     table: Result<&CapturedTable, &rusqlite::Error>,
@@ -58,7 +59,8 @@ pub(super) fn encode_event(
     event + "}"
 }
 
-/// Encodes the notice that a statement has changed rows without events. `None` is any table.
+/// Encodes the notice that a statement has changed rows of `table` without producing events. `None`
+/// means that any table may have changed.
 pub(super) fn notice(table: Option<&str>) -> String {
     let table = table.map(|name| format!(r#","table":{}"#, Value::from(name))).unwrap_or_default();
     let why = "DROP, ALTER, CREATE or VACUUM has changed rows or their ids: read them again";

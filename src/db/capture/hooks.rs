@@ -1,7 +1,9 @@
-//! Connects an [`ChangeObserver`] to SQLite's pre-update hook and to its transactions.
+//! Connects a [`ChangeObserver`] to SQLite's pre-update hook and to the connection's transactions,
+//! for change data capture.
 //!
 //! No hook reports that a failed statement or `ROLLBACK TO` has undone changes. SQLite reports that
-//! only to the virtual tables of a transaction. So an empty virtual table joins each transaction.
+//! only to the virtual tables that take part in the transaction, so an empty virtual table,
+//! `sqlite_capture`, joins each transaction.
 
 #![allow(unsafe_code, reason = "rusqlite needs libclang for this hook, and has no savepoint calls")]
 
@@ -13,7 +15,8 @@ use rusqlite::ffi::{self, SQLITE_OK, sqlite3, sqlite3_vtab, sqlite3_vtab_cursor}
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, Result};
 
-/// Makes the virtual table join the open transaction. No user table can have its name.
+/// A no-op write that makes the virtual table join the open transaction. No user table can have the
+/// same name, because the `sqlite_` prefix is reserved.
 pub(super) const JOIN: &str = "DELETE FROM main.sqlite_capture WHERE 0";
 
 /// Receives the callbacks of one connection.
@@ -22,7 +25,7 @@ pub(super) trait ChangeObserver: Send + Sync {
     fn transaction(&self, event: TransactionEvent);
 }
 
-/// A step of a transaction. Only `Rollback` is reported without [`JOIN`].
+/// A step of a transaction. Only `Rollback` is reported if [`JOIN`] has not been run.
 #[derive(Clone, Copy)]
 pub(super) enum TransactionEvent {
     Begin,
@@ -100,7 +103,7 @@ struct HookTable {
     observer: SharedObserver,
 }
 
-/// Without `xCreate`, the table exists in every database and is in no schema.
+/// The module has no `xCreate`, so its table exists in every database without being in the schema.
 static MODULE: ffi::sqlite3_module = ffi::sqlite3_module {
     iVersion: 2,
     xConnect: Some(connect),
@@ -117,7 +120,8 @@ static MODULE: ffi::sqlite3_module = ffi::sqlite3_module {
     ..unsafe { mem::zeroed() }
 };
 
-/// Reports to `observer` until the connection closes. Call it before any user SQL is compiled.
+/// Reports changes to `observer` until the connection closes. Call this before any user SQL is
+/// compiled.
 pub(super) fn install(connection: &mut Connection, observer: SharedObserver) -> Result<()> {
     let data: *mut c_void = Box::into_raw(Box::new(Arc::clone(&observer))).cast();
     // SAFETY: SQLite owns `data` from here on. It calls `release` on failure or when the connection
@@ -139,7 +143,7 @@ fn failure(code: c_int) -> Error {
 }
 
 unsafe extern "C" fn release(data: *mut c_void) {
-    // SAFETY: `install` boxed it, and SQLite calls this once.
+    // SAFETY: `install` boxed `data`, and SQLite calls this once.
     drop(unsafe { Box::from_raw(data.cast::<SharedObserver>()) });
 }
 
@@ -178,8 +182,8 @@ unsafe extern "C" fn connect(
     table: *mut *mut sqlite3_vtab,
     _: *mut *mut c_char,
 ) -> c_int {
-    // SAFETY: `data` comes from `install`. SQLite fills in `base`, and returns the box to
-    // `disconnect`.
+    // SAFETY: `data` comes from `install`. SQLite fills in `base`, and later passes the `Box`
+    // pointer to `disconnect`.
     unsafe {
         let code = ffi::sqlite3_declare_vtab(handle, c"CREATE TABLE x(unused)".as_ptr());
         if code == SQLITE_OK {
@@ -192,7 +196,7 @@ unsafe extern "C" fn connect(
 }
 
 unsafe extern "C" fn disconnect(table: *mut sqlite3_vtab) -> c_int {
-    // SAFETY: `connect` boxed it, and SQLite calls this once.
+    // SAFETY: `connect` boxed `table`, and SQLite calls this once.
     drop(unsafe { Box::from_raw(table.cast::<HookTable>()) });
     SQLITE_OK
 }

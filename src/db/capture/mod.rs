@@ -1,14 +1,16 @@
-//! Records the rows that the leader's SQL changes, for change data capture.
+//! Records the rows that the leader's SQL changes, for change data capture (CDC).
 //!
-//! Each event is one line of JSON. The lines follow the page changes in the log entry, so they are
-//! committed together with the data. An event is taken back when SQLite rolls its change back.
+//! SQL runs only on the leader, so SQLite's hooks collect the changed rows there. Each event is one
+//! line of JSON. The lines follow the page changes in the log entry, so they are committed together
+//! with the data, and the `cdc` module delivers them later. An event is discarded when SQLite rolls
+//! back its change.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `recorder` | decides which changes become events |
-//! | `ddl` | finds the changes that have no callback |
-//! | `buffer` | holds the events and follows transactions and savepoints |
-//! | `event` | the JSON of one event |
+//! | `ddl` | detects the changes for which SQLite calls no hook |
+//! | `buffer` | holds the events, and tracks transactions and savepoints |
+//! | `event` | encodes one event as JSON |
 //! | `hooks` | SQLite's callbacks |
 
 mod buffer;

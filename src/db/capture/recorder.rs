@@ -1,4 +1,9 @@
-//! Decides which row changes become events.
+//! Decides which row changes become change data capture events.
+//!
+//! The leader runs each statement in its draft (the copy-on-write overlay in which it runs SQL)
+//! through `ChangeRecorder::record`. Only changes to the selected user tables become events:
+//! SQLite's own tables, shadow tables and the tables of idempotency keys are skipped. Schema
+//! statements that change rows without a hook produce a notice instead.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -25,22 +30,24 @@ pub struct Wanted {
     pub table: Arc<dyn Fn(&str) -> bool + Send + Sync>,
     /// Omits the values. A table without row ids still reports its primary key.
     pub row_ids_only: bool,
-    /// Size limit of the undelivered events, and so of those of one entry.
+    /// The size limit of all undelivered events, and therefore also of the events of one entry.
     pub bytes_max: u64,
 }
 
 /// Records the events of one draft.
 pub(in crate::db) struct ChangeRecorder {
     wanted: Wanted,
-    /// Whether the running statement can change the user's rows. VACUUM, for one, only moves them.
+    /// Whether the running statement can change the user's rows. VACUUM, for example, only moves
+    /// them.
     is_on: AtomicBool,
-    /// The tables seen since the schema may have changed; `None` for a table without events.
+    /// Table definitions, cached until the schema may have changed. `None` means that the table is
+    /// not captured.
     tables: Mutex<BTreeMap<String, Option<Arc<CapturedTable>>>>,
     buffer: Mutex<EventBuffer>,
 }
 
 impl ChangeRecorder {
-    /// The events of a large transaction go to a temporary file in `folder`.
+    /// The events of a large transaction spill to a temporary file in `dir`.
     pub(in crate::db) fn new(wanted: Wanted, folder: &Path) -> Arc<Self> {
         let buffer = Mutex::new(EventBuffer::new(folder, wanted.bytes_max));
         Arc::new(Self { wanted, is_on: AtomicBool::new(false), tables: Mutex::default(), buffer })
@@ -50,7 +57,8 @@ impl ChangeRecorder {
         hooks::install(connection, self)
     }
 
-    /// Records the changes of `step`, which runs the one statement `sql`.
+    /// Records the changes made by `step`, which runs the single statement `sql`. The outer result
+    /// is that of the recording, and the inner one is that of `step`.
     pub(in crate::db) fn record<T, E>(
         &self,
         connection: &Connection,
@@ -95,12 +103,12 @@ impl ChangeRecorder {
         Ok(result)
     }
 
-    /// Moves the events to `into` and returns their size. Call it between transactions.
+    /// Moves the events to `into` and returns their size in bytes. Call this between transactions.
     pub(in crate::db) fn take(&self, into: &mut impl Write) -> io::Result<u64> {
         lock(&self.buffer).take(into)
     }
 
-    /// Marks the events so far, for `take_kept`.
+    /// Remembers the current end of the events, for `take_kept`.
     pub(in crate::db) fn keep(&self) {
         lock(&self.buffer).keep();
     }
@@ -120,8 +128,9 @@ impl ChangeRecorder {
         Ok(table)
     }
 
+    /// Reads the definition of a table. Returns `None` if the table is not captured.
     fn describe(&self, connection: &Connection, name: &str) -> Result<Option<CapturedTable>> {
-        // The stored answers of idempotency keys are not application data.
+        // The stored responses for idempotency keys are not application data.
         let holds_keys = keys::NAMES.contains(&name) && keys::tables(connection)?.contains(&name);
         if name.starts_with("sqlite_") || holds_keys || !(self.wanted.table)(name) {
             return Ok(None);
@@ -142,7 +151,7 @@ impl ChangeRecorder {
             }
             Ok(())
         })?;
-        // SQLite goes by the name, which a table of the user can have too.
+        // SQLite recognises shadow tables by name alone, and a user table can have such a name.
         let is_shadow = is_shadow && SchemaSummary::read(connection)?.has_shadow(name);
         Ok((!is_shadow).then_some(CapturedTable { has_rowid, columns }))
     }

@@ -1,4 +1,4 @@
-//! Tests that the events describe exactly the committed changes.
+//! Tests that change data capture events describe exactly the committed changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -161,7 +161,7 @@ const SCHEMA: &str = "
             ELSE raise(ROLLBACK, '') END;
     END";
 
-/// `#` becomes a digit, `@` a table, and `!` a conflict clause.
+/// Statement templates: `#` becomes a digit, `@` a table, and `!` a conflict clause.
 const STATEMENTS: &[&str] = &[
     "INSERT OR ! INTO @(k, v) VALUES(#, #), (#, #)",
     "INSERT INTO @(k, v) VALUES(#, #) ON CONFLICT DO UPDATE SET v = #",

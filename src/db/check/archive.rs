@@ -1,4 +1,7 @@
-//! Recognises archives and compressed files that the user must extract before loading.
+//! Recognises zip, tar and other formats that the user must extract or decrypt before loading, so
+//! that the error for such an upload can name the command to run.
+//!
+//! This is unrelated to the log archive that is used for point-in-time recovery.
 
 use std::fmt;
 
@@ -12,7 +15,6 @@ pub(super) const HEAD_BYTES: usize = 512;
 pub struct Archive {
     /// Offset of the magic bytes.
     at: usize,
-    /// The magic bytes.
     magic: &'static [u8],
     /// Completes the phrase "the file is ...".
     name: &'static str,
@@ -29,7 +31,7 @@ const ARCHIVES: &[Archive] = &[
     Archive { at: 0, magic: b"BZh", name: "packed by bzip2", command: "bzip2 -d FILE" },
 ];
 
-/// Its marks are those of [`is_encrypted`].
+/// An age-encrypted file. It has no magic bytes here because [`is_encrypted`] detects it.
 const ENCRYPTED: Archive =
     Archive { at: 0, magic: b"", name: "encrypted", command: "age -d -i KEY FILE" };
 

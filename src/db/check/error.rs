@@ -1,4 +1,4 @@
-//! Why a file is rejected, and the message for the user.
+//! The reasons for rejecting an uploaded or checked file, with their messages for the user.
 
 use std::{fmt, io};
 
@@ -53,7 +53,7 @@ pub enum LoadError {
         /// The file's length.
         found: u64,
     },
-    /// A database with fewer bytes than its header promises.
+    /// The file is shorter than its header specifies.
     #[error(
         "the file is cut short: its header promises {pages} pages of {page_bytes} bytes, it has \
          {found} bytes"
@@ -66,7 +66,7 @@ pub enum LoadError {
         /// The file's length.
         found: u64,
     },
-    /// Only release 0.1.0 returned this. Bytes behind the last page are now left out.
+    /// Only release 0.1.0 returned this error. Bytes after the last page are now ignored.
     #[doc(hidden)]
     #[error("the file is too long: its header promises {pages} pages of {page_bytes} bytes")]
     Long {

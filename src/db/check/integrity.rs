@@ -1,11 +1,12 @@
-//! Checks a database's pages and indexes for corruption.
-//!
-//! SQLite's integrity check also reports constraint violations and an FTS4 index that lags behind
-//! its content table. It fails if the schema needs an application's extension, such as a collation.
-//! These cases are not corruption and become warnings.
+//! Checks a database file's pages and indexes for corruption, on behalf of `db::check::load`.
 //!
 //! `PRAGMA quick_check` checks the pages while `index_scan` compares the indexes with their tables.
-//! `PRAGMA integrity_check` then checks the tables that the scans leave unproven.
+//! The slower `PRAGMA integrity_check` then checks only the tables that the scans could not verify.
+//! Broken indexes are reported separately from other damage, because `REINDEX` can repair them.
+//!
+//! SQLite's checks also report constraint violations and an FTS4 index that lags behind its content
+//! table, and they fail if the schema needs an application's extension, such as a collation. These
+//! cases are not corruption, so they become warnings.
 
 use std::path::Path;
 
@@ -61,28 +62,28 @@ const OF_INDEXES: &[&str] = &[
     "wrong # of entries in index ",
 ];
 
-/// Checks each page.
+/// The pragma that checks every page.
 pub(super) const PAGES: &str = "quick_check";
 
-/// Also looks up each row in each index.
+/// The pragma that also looks up each row in each index.
 const INDEXES: &str = "integrity_check";
 
-/// The highest limit on messages that SQLite takes.
+/// The highest message limit that SQLite accepts.
 const NO_LIMIT: usize = i32::MAX as usize;
 
 /// What a check pragma covers.
 #[derive(Clone, Copy)]
 pub(super) enum CheckScope<'a> {
-    /// All tables, until there are so many messages.
+    /// All tables, with this limit on the number of messages.
     All(usize),
-    /// An old file may have the name in Latin-1.
+    /// One table. The name is given as bytes because an old file may store it in Latin-1.
     Table(&'a [u8]),
 }
 
-/// What the check found in a file whose pages and tables are sound.
+/// The result of the check for a file whose pages and tables are intact.
 #[derive(Debug)]
 pub(crate) struct IntegrityReport {
-    /// Oddities that are not corruption.
+    /// Irregularities that are not corruption.
     pub(crate) warnings: Vec<String>,
     /// How indexes disagree with their tables, if any do.
     pub(crate) index_damage: Option<String>,
@@ -95,7 +96,8 @@ struct IntegrityMessages {
     faults: Vec<String>,
     of_indexes: Vec<String>,
     warnings: Vec<String>,
-    /// FTS4 tables without content of their own. The application keeps their index up to date.
+    /// FTS4 tables that do not store their own content. The application maintains their index, so a
+    /// stale index is not corruption.
     may_lag: Vec<String>,
 }
 
@@ -126,7 +128,7 @@ impl IntegrityMessages {
         !is_of_rows(message)
     }
 
-    /// Says what to do, if the message is about damage inside a virtual table.
+    /// Returns repair advice if the message is about damage inside a virtual table.
     fn virtual_table_advice(&self, message: &str) -> Option<&'static str> {
         if message.starts_with(OF_R_TREE) {
             return Some("drop that table, and create and fill it again");
@@ -137,6 +139,7 @@ impl IntegrityMessages {
             .then_some("INSERT INTO t(t) VALUES('rebuild') builds the index of a table t anew")
     }
 
+    /// Warns, once per table, that `table` needs an extension that is not available here.
     fn needs_application(&mut self, table: &[u8], error: &rusqlite::Error) {
         let start = format!("table {} needs its application", String::from_utf8_lossy(table));
         if !self.warnings.iter().any(|said| said.starts_with(&start)) {
@@ -168,7 +171,7 @@ pub(super) fn check(path: &Path, cancel: &CheckCancellation) -> Result<Integrity
         let checked = check_indexes(&connection, &unproven, &mut found);
         match checked.and_then(|()| count_partial(&connection, &unproven, &mut found)) {
             Ok(()) => {}
-            // The pages and the rows could be read, so this is an entry of an index.
+            // The pages and the rows were readable, so the corruption is in an index entry.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
                 found.of_indexes.push("an entry of an index is malformed".to_owned());
             }
@@ -185,7 +188,7 @@ fn check_pages(connection: &Connection) -> Result<IntegrityMessages, LoadError> 
     let mut is_whole = true;
     let mut asked = run_check(connection, PAGES, CheckScope::All(FINDINGS_MAX), &mut found);
     if found.faults.is_empty() && matches!(asked, Ok(FINDINGS_MAX..)) {
-        // Lesser messages have used up the limit. The b-trees were checked before them.
+        // Warnings have used up the message limit. The b-trees were checked before those warnings.
         asked = run_check(connection, PAGES, CheckScope::All(NO_LIMIT), &mut found);
     }
     match asked {
@@ -229,7 +232,7 @@ fn check_each(connection: &Connection, found: &mut IntegrityMessages) -> rusqlit
     Ok(())
 }
 
-/// Lets SQLite check the unproven tables.
+/// Runs `integrity_check` on the tables that the scans could not verify.
 fn check_indexes(
     connection: &Connection,
     unproven: &UnprovenTables,
@@ -266,8 +269,8 @@ fn check_indexes(
     Ok(())
 }
 
-/// Finds surplus entries in the partial indexes that the scans have left. SQLite looks only for
-/// missing ones.
+/// Finds surplus entries in the partial indexes of unverified tables. SQLite only looks for missing
+/// entries.
 fn count_partial(
     connection: &Connection,
     unproven: &UnprovenTables,
@@ -282,7 +285,7 @@ fn count_partial(
         let of_table = "type = 'index' AND tbl_name = ?1 COLLATE NOCASE";
         for (index, sql) in definitions(connection, of_table, [&table])? {
             let Some(filter) = index_scan::filter_of(&sql) else { continue };
-            // Each cell of an index is an entry, also on an inner page.
+            // Each cell of an index is an entry, including the cells of interior pages.
             let sql = format!(
                 "SELECT (SELECT sum(ncell) FROM temp.dbstat('main') WHERE name = ?1) IS count(*)
                  FROM main.{} NOT INDEXED {filter}",
@@ -311,8 +314,8 @@ pub(super) fn virtual_tables(
     statement.query_map([], |row| Ok(read(row)))?.filter_map(Result::transpose).collect()
 }
 
-/// Returns the name and SQL of the rows of the schema that meet `condition`. It leaves out those
-/// without text, which `schema` checks.
+/// Returns the name and SQL of the schema rows that meet `condition`. Rows without valid text are
+/// skipped, because `db::check::schema` checks those.
 fn definitions(
     connection: &Connection,
     condition: &str,
@@ -324,7 +327,7 @@ fn definitions(
     rows.filter_map(Result::transpose).collect()
 }
 
-/// Builds all indexes anew from their tables, except those that need an application.
+/// Rebuilds all indexes from their tables, except those that need an unavailable extension.
 pub(super) fn reindex(connection: &Connection) -> rusqlite::Result<()> {
     let mut stored = tables(connection)?;
     stored.retain(|(_, has_pages)| *has_pages);
@@ -357,7 +360,8 @@ pub(super) fn prepare<'c>(
         CheckScope::All(limit) => limit.to_string(),
         CheckScope::Table(name) if let Ok(name) = str::from_utf8(name) => quote(name),
         CheckScope::Table(name) => {
-            // Only this form takes bytes. In `temp`, no table of the file can stand in for it.
+            // Only the table-valued form accepts a name as bytes. Qualifying it with `temp`
+            // prevents a table in the file from shadowing it.
             let sql = format!("SELECT * FROM temp.pragma_{pragma}(?1, 'main')");
             let mut statement = connection.prepare(&sql)?;
             statement.raw_bind_parameter(1, ToSqlOutput::Borrowed(ValueRef::Text(name)))?;
@@ -383,7 +387,8 @@ fn run_check(
             messages += 1;
             of_damage += usize::from(found.add(&message.replace('\n', ", ")));
         }
-        // A broken index can have a message for each row. The pages must be checked to the end.
+        // A broken index can produce a message for each row, so the index check is cut short. The
+        // page check must run to the end unless it has found a fault.
         if !found.faults.is_empty() || (pragma == INDEXES && of_damage == TABLE_MESSAGES_MAX) {
             break;
         }

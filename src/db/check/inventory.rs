@@ -1,7 +1,8 @@
-//! Lists a database file's header fields, schema and row counts.
+//! Lists a database file's header fields, schema and row counts, so that a backup can be described
+//! or compared with the live database.
 //!
-//! The file is untrusted, so its views and triggers do not run. The same queries can be sent to a
-//! server to compare the file with the live database.
+//! The file is untrusted, so its views and triggers do not run. The queries are exported so that a
+//! client can run the same ones on a server.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -39,7 +40,7 @@ pub struct Form {
 pub struct Element {
     /// `table`, `index`, `view` or `trigger`.
     pub kind: String,
-    /// Its name.
+    /// The name of the object.
     pub name: String,
     /// The CREATE statement.
     pub sql: String,
@@ -71,7 +72,8 @@ pub fn form(path: &Path) -> Result<Form, LoadError> {
     })
 }
 
-/// Returns the length of the database.
+/// Fills `head` with the database header, and returns the database's size in bytes. `path` may
+/// refer to a virtual file (see `db::virtual_file`).
 fn read_header(path: &Path, head: &mut [u8; HEADER_BYTES]) -> io::Result<u64> {
     let Some(state) = virtual_file::pages_at(path) else {
         let mut file = File::open(path)?;
@@ -101,7 +103,7 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
         let is_virtual = scan::is_virtual_table(&element.sql);
         match count {
             Ok(count) => element.rows = u64::try_from(count).ok(),
-            // Its module or content table may be missing. The file is still usable.
+            // The table's module or content table may be missing. The file is still usable.
             Err(_) if is_virtual => {}
             // SQL cannot name a table whose name is not UTF-8.
             Err(_) if element.name.contains(char::REPLACEMENT_CHARACTER) => {}
@@ -111,7 +113,8 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     Ok(elements)
 }
 
-/// Removes the shadow tables, the idempotency keys and the locks from the result of [`SCHEMA_SQL`].
+/// Removes internal tables from the result of [`SCHEMA_SQL`]: the shadow tables of virtual tables,
+/// and the tables for idempotency keys and locks.
 pub(crate) fn remove_shadows(elements: &mut Vec<Element>) {
     let shadows = ShadowTables::of(elements.iter().map(|element| (&element.name, &element.sql)));
     elements.retain(|element| element.kind != "table" || !shadows.has(&element.name));

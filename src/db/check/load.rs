@@ -1,7 +1,9 @@
-//! The one check of a database file, for loads, restores and backups alike.
+//! Checks a complete database file for corruption. Loads, restores and backups all use this check,
+//! so that a backup that has been verified can also be restored.
 //!
-//! `upload` checks an incoming stream. Here the whole file is checked, read-only and without its
-//! triggers and views. So a bad file changes nothing, and a verified backup can be restored.
+//! `db::check::upload` checks the incoming stream first. The check here opens the file read-only
+//! and with its triggers and views disabled, so that a bad file changes nothing. Only `reindex` and
+//! `absorb_wal` write, and only to temporary files.
 
 use std::path::Path;
 
@@ -23,8 +25,8 @@ pub(crate) use crate::db::run::schema::LargeSchema;
 pub use crate::released::load::check_stranger;
 
 impl IntegrityReport {
-    /// Returns the warnings of a file that can be loaded. A broken index rules that out, because
-    /// deleting a row that an index lacks fails as corruption.
+    /// Returns the warnings if the file can be loaded. A broken index prevents a load, because
+    /// deleting a row that is missing from an index fails with a corruption error.
     pub(crate) fn loadable(self) -> Result<Vec<String>, LoadError> {
         let refuse = |how: String| Err(LoadError::Damaged(broken_index(&how)));
         self.index_damage.map_or(Ok(self.warnings), refuse)
@@ -39,17 +41,17 @@ pub(crate) fn broken_index(how: &str) -> String {
     )
 }
 
-/// Like [`broken_index`], for a backup of the live database.
+/// Like [`broken_index_message`], for a backup of the live database.
 pub(crate) fn broken_live(how: &str) -> String {
     format!("{}, and the statement REINDEX mends the live database", broken_index(how))
 }
 
 /// Checks every page of a database, every entry of its indexes and every row of its schema, on two
-/// threads. Returns warnings about oddities that are not corruption.
+/// threads. Returns warnings about irregularities that are not corruption.
 ///
 /// # Errors
-/// [`LoadError::Damaged`], or [`LoadError::Stopped`] once `goes_on` returns false. It is polled
-/// every few milliseconds.
+/// [`LoadError::Damaged`], or [`LoadError::Stopped`] once `should_continue` returns false. The
+/// callback is polled every few milliseconds.
 pub fn check(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
@@ -57,7 +59,7 @@ pub fn check(
     examine(path, goes_on)?.loadable()
 }
 
-/// Like [`check`], but leaves it to the caller what becomes of a file with broken indexes.
+/// Like [`check`], but reports broken indexes in the result instead of failing.
 pub(crate) fn examine(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
@@ -73,8 +75,8 @@ fn verify(path: &Path, cancel: &CheckCancellation) -> Result<IntegrityReport, Lo
     foreign.map_or(Ok(report), |table| Err(LoadError::OfPages(table)))
 }
 
-/// Builds the indexes anew in a scratch file that has passed [`examine`], and checks it again.
-/// After an error the file is of no use.
+/// Rebuilds the indexes of a temporary file that has passed [`examine`], and checks the file again.
+/// After an error the file is unusable.
 pub(crate) fn reindex(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
@@ -98,9 +100,9 @@ pub(crate) fn reindex(
     verify(path, &cancel)?.index_damage.map_or(Ok(()), remains)
 }
 
-/// Moves the committed content of a scratch file's WAL into the file, and removes the WAL.
+/// Moves the committed content of a temporary file's WAL into the file, and removes the WAL.
 pub(crate) fn absorb_wal(path: &Path) -> Result<(), LoadError> {
-    // SQLite would take an empty file for a new database, and delete its WAL.
+    // SQLite would treat an empty file as a new database, and delete its WAL.
     if fs::metadata(path).is_ok_and(|file| file.len() == 0) {
         return Err(LoadError::Damaged("the file is empty".to_owned()));
     }
@@ -115,7 +117,7 @@ pub fn check_opens(path: &Path) -> Result<(), LoadError> {
     Ok(connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?)
 }
 
-/// Finds out whether the schema of a sound file is too large for this node's reads.
+/// Returns `Some` if the schema of a valid file is too large for this node's read connections.
 pub(crate) fn large_schema(path: &Path) -> Result<Option<LargeSchema>, LoadError> {
     let size = SchemaSize::of(&open_untrusted(path)?)?;
     Ok(size.admit(SchemaSize::default(), memory::shares().loaded_schema_bytes_max()).err())

@@ -1,4 +1,19 @@
-//! Checks of databases: files that are loaded or backed up, and the scrub of the live database.
+//! Corruption checks for databases: for files that are loaded or backed up, and for the live
+//! database (the scrub).
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `upload` | detects the format of an incoming stream, and checks its header and length |
+//! | `archive` | recognises formats, such as zip, that the user must extract first |
+//! | `load` | entry points for the check of a whole file |
+//! | `integrity`, `index_scan` | check the pages, and compare indexes with their tables |
+//! | `ownership` | finds pages that are used twice or never |
+//! | `schema` | checks the rows of `sqlite_schema` |
+//! | `untrusted` | opens a file without running its triggers and views |
+//! | `inventory` | lists a file's header fields, schema and row counts |
+//! | `rehearse` | runs SQL text in a temporary database to test it |
+//! | `scrub` | checks the live database |
+//! | `error` | the reasons for rejecting a file |
 
 pub mod archive;
 pub(super) mod error;

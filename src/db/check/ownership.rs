@@ -1,10 +1,10 @@
-//! Checks that each page of a database has exactly one owner.
+//! Checks that each page of a database belongs to exactly one b-tree or to the free list.
+//! `db::check::integrity` calls this after the b-trees have passed SQLite's own check.
 //!
-//! SQLite's integrity check skips this if the first table it visits is a view or virtual table,
-//! because it then acts like a single-table check (seen in 3.51.3). It can thus accept a free list
-//! that contains a page in use. The next insert would destroy that page's table.
-//!
-//! The b-trees must already have passed the integrity check.
+//! SQLite's integrity check skips this step if the first table that it visits is a view or a
+//! virtual table, because it then behaves like a single-table check (seen in 3.51.3). It can
+//! therefore accept a free list that contains a page in use, and the next insert would destroy that
+//! page's table.
 
 use rusqlite::{Connection, OptionalExtension as _};
 
@@ -19,7 +19,7 @@ const FREE_AT: usize = 32;
 /// Header offset of the largest root page, which is 0 without `auto_vacuum`.
 const LAST_ROOT_AT: usize = 52;
 
-/// SQLite locks at this byte.
+/// File offset of SQLite's lock bytes. The page that contains it is never used.
 const LOCK_BYTE: u32 = 1 << 30;
 
 /// Size of a pointer map entry (fileformat2.html, section 1.8).
@@ -28,8 +28,8 @@ const MAP_ENTRY_BYTES: u32 = 5;
 /// The pointer map entry of a root page, which has no parent.
 const MAP_ROOT: [u8; MAP_ENTRY_BYTES as usize] = [1, 0, 0, 0, 0];
 
-/// Checks page ownership if SQLite may have skipped it. This reads every page again. `was_whole`
-/// says whether the integrity check covered the whole database in one run.
+/// Checks page ownership if SQLite may have skipped it. This reads every page again. `was_whole` is
+/// true if the integrity check covered the whole database in one run.
 pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), LoadError> {
     let sql = "SELECT 1 FROM sqlite_schema WHERE rootpage = 0 AND type IN ('table', 'view')";
     if was_whole && connection.query_row(sql, [], |_| Ok(())).optional()?.is_none() {
@@ -38,7 +38,7 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
     let head = RawPage::read(connection, 1)?;
     let layout = ReservedPages::of(&head);
     let mut pages = PageBitmap::new(connection)?;
-    // Without `temp`, a user's table of this name would hide SQLite's.
+    // Without `temp`, a user's table named `dbstat` would shadow SQLite's.
     let mut statement = connection.prepare("SELECT pageno FROM temp.dbstat('main')")?;
     let mut rows = statement.query([])?;
     while let Some(row) = rows.next()? {

@@ -1,6 +1,8 @@
-//! Dry-runs a SQL script in a scratch database.
+//! Dry-runs ("rehearses") a SQL script in a temporary database, which is either new or a copy of an
+//! existing one.
 //!
-//! Only running a dump can verify it. This uses the server's load code, so the errors match.
+//! The only way to verify a dump is to run it. The dry run uses the server's load code, so that it
+//! fails with the same errors as a real load.
 
 use std::io::{Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -25,13 +27,14 @@ pub enum RehearsalError {
     /// The script is invalid. Holds the server's error message, with the statement number.
     #[error("{0}")]
     Failed(String),
-    /// Reading the script or writing the scratch database failed.
+    /// Reading the script or writing the temporary database failed.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
 impl RehearsalError {
-    /// Whether the database outgrew its limit or the disk. The script may then be sound.
+    /// Whether the database outgrew its size limit or the disk. If so, the script may still be
+    /// valid.
     pub(crate) fn is_full(&self) -> bool {
         match self {
             Self::Failed(message) => SqlCause::of(None, message) == Some(SqlCause::Full),
@@ -67,8 +70,8 @@ pub fn rehearse_within(
     )
 }
 
-/// Runs a user's SQL text in the scratch database at `path`, which may be new or a copy of the live
-/// one. On error, discard all its [`files`].
+/// Runs a user's SQL text in the temporary database at `path`, which may be new or a copy of the
+/// live database. On error, discard all its [`files`].
 pub(crate) fn rehearse_limited(
     source: &mut dyn Read,
     path: &Path,
@@ -78,7 +81,8 @@ pub(crate) fn rehearse_limited(
     run(open_scratch(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
 }
 
-/// The first table that a statement would miss in an empty database, perhaps with its schema's name.
+/// Returns the first table that `sql` fails to find in an empty database. The name may be qualified
+/// with a schema.
 pub(crate) fn missing_table(sql: &str) -> Option<String> {
     let error = rusqlite::Connection::open_in_memory().ok()?.prepare(sql).err()?;
     let (rusqlite::Error::SqliteFailure(_, Some(message))
@@ -89,7 +93,8 @@ pub(crate) fn missing_table(sql: &str) -> Option<String> {
     message.strip_prefix("no such table: ").map(str::to_owned)
 }
 
-/// Leaves out most of the INSERTs that follow one for the same table.
+/// Thins out a script for a quick dry run, by dropping most of the INSERTs that directly follow an
+/// INSERT into the same table.
 pub(crate) fn with_few_rows(source: &mut dyn Read, limit: LengthCheck) -> impl Read {
     let mut statements = Statements::new(source).with_limit(limit);
     let mut kept = Cursor::new(String::new());
@@ -112,7 +117,7 @@ pub(crate) fn with_few_rows(source: &mut dyn Read, limit: LengthCheck) -> impl R
     })
 }
 
-/// Opens a scratch database that is a single file again after each commit.
+/// Opens a temporary database without a WAL, so that it is a single file after each commit.
 pub(crate) fn open_scratch(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
     open_with(path, WriterSettings { foreign_keys }, Interrupter::default())
 }
@@ -123,19 +128,19 @@ fn open_with(
     interrupter: Interrupter,
 ) -> Result<Applier, Fault> {
     let mut applier = Applier::open(path, settings, interrupter)?;
-    // Few old pages change, so the journal stays tiny. A WAL would write everything twice.
+    // Few existing pages change, so the journal stays small. A WAL would write everything twice.
     applier
         .as_trusted(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
         .map_err(|error| Fault::of(&error))?;
     Ok(applier)
 }
 
-/// Runs a script in a scratch copy of a database. Discard all its [`files`] afterwards.
+/// Runs a script in a temporary copy of a database. Discard all its [`files`] afterwards.
 pub fn rehearse_on_copy(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError> {
     rehearse_prepared(source, path, &|_| Ok(()))
 }
 
-/// Like [`rehearse_on_copy`], but `prepare` gets the connection first.
+/// Like [`rehearse_on_copy`], but first calls `prepare` with the connection.
 pub(crate) fn rehearse_prepared(
     source: &mut dyn Read,
     path: &Path,
@@ -157,9 +162,10 @@ fn run(
         database_blocks_max: bytes_max.map_or(0, |bytes| (bytes / BLOCK_BYTES).max(1)),
     };
     statements.names_line = true;
-    // Replacing the connection afterwards would bring the WAL back.
+    // Skip the cleanup, because it replaces the connection, which would re-enable the WAL.
     match unless_files_fail(|| applier.apply_script_without_cleanup(stamp, statements))?.result {
-        // The released error has no place for a code, so its first words must not mislead.
+        // The public error type has no field for an error code, so callers infer the cause from the
+        // message. Add a prefix so that a trigger's message is not mistaken for one of SQLite's.
         StatementResult::Failed(message)
             if applier.writer.authorizer.cause(&message).is_none()
                 && SqlCause::of(None, &message).is_some() =>

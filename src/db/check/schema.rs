@@ -1,12 +1,14 @@
-//! Checks that each row of `sqlite_schema` describes its object as SQLite itself would.
+//! Checks that each row of `sqlite_schema` describes its object as SQLite itself would. This is
+//! part of the check of a file that is loaded or backed up.
 //!
-//! SQLite is lenient when it reads the rows. It ignores case, storage class and whatever follows a
-//! NUL, and it reads neither `type` nor `tbl_name` of a constraint's index. But DROP and ALTER find
-//! the rows by exact comparison. A row that they miss points to freed pages or to a lost table.
-//! The integrity check notices none of this.
+//! SQLite is lenient when it reads these rows. It ignores case, storage class and anything after a
+//! NUL, and it reads neither `type` nor `tbl_name` of a constraint's index. DROP and ALTER,
+//! however, find the rows by exact comparison. A row that they miss is left pointing to freed pages
+//! or to a table that no longer exists. The integrity check detects none of this.
 //!
-//! Other programs write names in another case, and such a database works well until then. So it
-//! passes with a warning, and DROP and ALTER are refused until VACUUM has written the rows anew.
+//! Some other programs store names in a different case, and such a database works until the first
+//! DROP or ALTER. It therefore passes with a warning, and DROP and ALTER are refused until VACUUM
+//! has rewritten the rows.
 //!
 //! SQLite must already have parsed the schema. Names are bytes, because they need not be UTF-8.
 
@@ -20,22 +22,24 @@ use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::lexer;
 use crate::db::sql::scan;
 
-/// The index of a constraint is named by this, its table, an underscore and a number.
+/// The name of a constraint's index is this prefix, the table name, an underscore and a number.
 const AUTOMATIC: &str = "sqlite_autoindex_";
 
-/// How SQLite begins the SQL of each row.
+/// The prefix of every statement that SQLite stores in the schema.
 const CREATE: &str = "CREATE ";
 
 /// The table of the AUTOINCREMENT counters.
 const COUNTERS: &str = "sqlite_sequence";
 
-/// SQLite writes to these tables directly, as to rowid tables without indexes.
+/// SQLite writes to these tables directly, assuming that they are rowid tables without indexes.
 const INTERNAL: [&str; 4] = [COUNTERS, "sqlite_stat1", "sqlite_stat3", "sqlite_stat4"];
 
-/// SQLite reads the rows in the order of their rowids, which are random after the largest one.
+/// SQLite reads the rows in rowid order, but assigns random rowids once the largest possible one is
+/// in use. This limit leaves space for later rows.
 const ROWID_MAX: i64 = i64::MAX / 2;
 
-/// Compares as DROP does. In a UTF-16 file, not every name survives the way to UTF-8 and back.
+/// Looks up a row as DROP does. In a UTF-16 file, not every name survives conversion to UTF-8 and
+/// back.
 const FINDS_SQL: &str =
     "SELECT 1 FROM main.sqlite_schema WHERE rowid = ?1 AND name = ?2 AND tbl_name = ?3";
 
@@ -53,7 +57,8 @@ struct SchemaRow {
 /// The rows by their [`key`].
 type SchemaRows<'e> = BTreeMap<(&'e str, Vec<u8>), &'e SchemaRow>;
 
-/// Tables and views share their names, and SQLite ignores the case of ASCII letters.
+/// The lookup key of an object. Tables and views share a namespace, and SQLite ignores the case of
+/// ASCII letters.
 fn key<'e>(kind: &'e str, name: &[u8]) -> (&'e str, Vec<u8>) {
     (if kind == "view" { "table" } else { kind }, name.to_ascii_lowercase())
 }
@@ -103,7 +108,7 @@ impl SchemaRow {
         Ok(Self { rowid, kind, name: text(2, "name")?, table: text(3, "tbl_name")?, root, sql })
     }
 
-    /// Checks the columns against the SQL.
+    /// Checks the row's columns against its SQL. Returns a warning if a name differs only in case.
     fn check_alone(&self) -> Result<Option<String>, LoadError> {
         if self.rowid > ROWID_MAX {
             return self.refuse("has a rowid that leaves no room for later rows");
@@ -111,7 +116,7 @@ impl SchemaRow {
         if self.sql.is_empty() {
             return self.expect("type", &self.kind, "index").map(|()| None);
         }
-        // ALTER TABLE reports any other beginning as corruption.
+        // ALTER TABLE reports any other prefix as corruption.
         if !self.sql.get(..CREATE.len()).is_some_and(|start| start.eq_ignore_ascii_case(CREATE)) {
             return self.refuse("has SQL that does not begin with CREATE and a space");
         }
@@ -131,13 +136,14 @@ impl SchemaRow {
         Ok(warning)
     }
 
-    /// Checks `tbl_name`.
+    /// Checks `tbl_name`. Returns a warning if it differs from the table's name only in case.
     fn check_table(&self, entries: &SchemaRows<'_>) -> Result<Option<String>, LoadError> {
         let named = if self.sql.is_empty() { table_of_automatic(&self.name) } else { &self.table };
         let Some(table) = entries.get(&key("table", named)) else {
             return self.refuse("belongs to no table");
         };
-        // A trigger has the table's name as its statement spells it. DROP finds it by its own name.
+        // A trigger's row stores the table name as the statement spelled it. That is harmless,
+        // because DROP finds the row by the trigger's name.
         if self.table == table.name || self.kind == "trigger" {
             return Ok(None);
         }
@@ -164,8 +170,8 @@ impl SchemaRow {
         }))
     }
 
-    /// Checks that each index of a table has a row. The integrity check cannot tell if the table
-    /// needs an application.
+    /// Checks that each index of a table has a schema row. The integrity check cannot detect a
+    /// missing row if the table needs an application's extension.
     fn check_constraints(
         &self,
         connection: &Connection,
@@ -188,7 +194,7 @@ impl SchemaRow {
         Ok(())
     }
 
-    /// Checks what SQLite takes for granted about its own tables.
+    /// Checks the assumptions that SQLite makes about its internal tables.
     fn check_internal(
         &self,
         connection: &Connection,
@@ -226,18 +232,19 @@ impl SchemaRow {
     }
 }
 
-/// Returns the type and the name of what a CREATE statement makes, unless that is temporary.
+/// Returns the type and name of the object that a CREATE statement creates. `None` if the object is
+/// temporary.
 fn declared(sql: &str) -> Option<(&'static str, String)> {
     let mut tokens = lexer::non_blank(sql).skip(1);
     let word = tokens.find(|token| !token.is_word("UNIQUE") && !token.is_word("VIRTUAL"))?;
     let kind = ["table", "index", "view", "trigger"].into_iter().find(|kind| word.is_word(kind))?;
     let first = tokens.next()?;
-    // SQLite does not store IF NOT EXISTS, but it reads it.
+    // SQLite never stores IF NOT EXISTS, but accepts it when reading the schema.
     let name = if first.is_word("IF") { tokens.nth(2)? } else { first };
     Some((kind, name.unquoted()?))
 }
 
-/// Returns the table's part in the name of a constraint's index, or else the whole name.
+/// Extracts the table name from the name of a constraint's index. Falls back to the whole name.
 fn table_of_automatic(name: &[u8]) -> &[u8] {
     let end = name.iter().rposition(|byte| *byte == b'_');
     end.and_then(|end| name.get(AUTOMATIC.len()..end)).unwrap_or(name)

@@ -1,7 +1,10 @@
-//! Scans the database for silently changed pages and structural corruption.
+//! The database side of the scrub, a background check of the live database for silently changed
+//! pages and structural corruption.
 //!
-//! The scan works in slices. A slice is a short read transaction that the writer pins between
-//! batches. Reading a page checks it, and heals it if that is possible.
+//! The scrub works in slices. A slice is a short read transaction that the writer thread pins
+//! (opens at a known log entry) between batches. Reading a page verifies its checksum, and repairs
+//! the page if that is possible. The structure is checked table by table with a throttled
+//! `PRAGMA quick_check`.
 
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -18,7 +21,8 @@ use crate::os::fs;
 /// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;
 
-/// Steps of SQLite's check between pauses. At about a page each, they take a few milliseconds.
+/// Steps of SQLite's check between pauses. Each step covers about one page, so this is a few
+/// milliseconds of work.
 const STEPS_PER_PAUSE: i32 = 500;
 
 /// Ratio of sleep time to work time during a table check.
@@ -123,7 +127,7 @@ impl Slice {
         Ok(Read { pages, bytes, findings, next: (behind <= last).then_some(behind) })
     }
 
-    /// The checksum that the page should have, if `finding` is about a changed page.
+    /// Returns the checksum that the page should have, if `finding` reports a checksum mismatch.
     pub fn expected_sum(&self, finding: &Finding) -> Option<u32> {
         if finding.what != CHANGED {
             return None;
@@ -162,8 +166,8 @@ impl Slice {
         })
     }
 
-    /// Runs a throttled `PRAGMA quick_check` on a table and its indexes. Polls `goes_on` after each
-    /// pause.
+    /// Runs a throttled `PRAGMA quick_check` on a table and its indexes. Polls `should_continue`
+    /// after each pause.
     pub fn check(
         &self,
         table: &str,
@@ -193,7 +197,7 @@ impl Slice {
 
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {
     let mut names = vec![table.as_bytes().to_vec()];
-    // Names that are not UTF-8 are listed with U+FFFD, so several may look alike.
+    // Names that are not UTF-8 are listed with U+FFFD, so several tables may match.
     if table.contains(char::REPLACEMENT_CHARACTER) {
         names = integrity::tables(connection)?.into_iter().map(|(name, _)| name).collect();
         names.retain(|name| String::from_utf8_lossy(name) == table);
@@ -229,11 +233,12 @@ fn is_corrupt(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt)
 }
 
-/// Whether an error says nothing about the file: SQLite lacks a feature, memory or a lock.
+/// Whether an error is unrelated to the file's content: a missing feature, a lock, an interrupt or
+/// a lack of memory.
 fn is_unrelated_to_file(error: &rusqlite::Error) -> bool {
     use ErrorCode::{DatabaseBusy, DatabaseLocked, OperationInterrupted, OutOfMemory};
     let code = error.sqlite_error_code();
-    // A missing table, function, module or collation has no code of its own.
+    // A missing table, function, module or collation has no specific error code.
     error.to_string().starts_with("no such ")
         || matches!(code, Some(DatabaseBusy | DatabaseLocked | OperationInterrupted | OutOfMemory))
 }

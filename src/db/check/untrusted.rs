@@ -1,6 +1,8 @@
-//! Opens a database whose pages may be damaged and whose schema must not run.
+//! Opens an untrusted database file, such as an upload, whose pages may be corrupt and whose
+//! triggers and views must not run.
 //!
-//! Such a file can keep SQLite busy for long, so each connection of a check can be cancelled.
+//! Such a file can keep SQLite busy for a long time, so every connection of a check can be
+//! cancelled through `CheckCancellation`.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -50,7 +52,8 @@ pub(crate) fn immutable_uri(path: &Path) -> String {
 
 type ShouldContinue = Box<dyn FnMut() -> bool + Send>;
 
-/// Stops all connections and scans of a check when the caller's callback or a thread asks for it.
+/// Cancels all connections and scans of a check, when the caller's callback returns false or one of
+/// the check's threads calls `stop`.
 #[derive(Clone)]
 pub(super) struct CheckCancellation(Arc<Mutex<Option<ShouldContinue>>>);
 
@@ -59,7 +62,7 @@ impl CheckCancellation {
         Self(Arc::new(Mutex::new(Some(Box::new(goes_on)))))
     }
 
-    /// Once this is false, it stays false.
+    /// Polls the callback. After returning false once, this always returns false.
     pub(super) fn should_continue(&self) -> bool {
         let mut asked = os::lock(&self.0);
         asked.take_if(|goes_on| !goes_on());

@@ -1,7 +1,8 @@
 //! Detects an upload's format, decompresses it, and rejects a bad header or length early.
 //!
-//! Works in bounded memory: nothing is sized by a number in the file. It writes nothing and opens
-//! nothing; the caller stages what it reads here, and [`super::load::check`] looks at that.
+//! Memory use is bounded, because no allocation is sized by a number in the file. This module
+//! writes and opens no files. The caller stages the bytes that it reads from `Upload` in a file,
+//! and [`super::load::check`] then checks that file.
 
 use std::fmt;
 use std::io::{self, BufReader, Cursor, Read};
@@ -44,10 +45,10 @@ pub enum Kind {
     Empty,
 }
 
-/// The disk that an upload must not fill.
+/// The free disk space that an upload must leave.
 #[derive(Clone, Debug)]
 pub struct Room {
-    /// Any place on the file system where the upload is staged.
+    /// Any directory on the file system where the upload is staged.
     pub folder: PathBuf,
     /// Bytes that must stay free.
     pub reserve: u64,

@@ -18,11 +18,11 @@ const BLOCK_BYTES: usize = 256 << 10;
 /// Compression threads. Two keep up with disk and network and leave cores for the writer.
 const COMPRESSORS: usize = 2;
 
-/// A sample of a block has this many bytes from each `SAMPLE_EVERY`. It costs 3 % of the
-/// block, and a piece is long enough for text to repeat itself.
+/// To test whether a block is compressible, this many bytes are sampled from every `SAMPLE_EVERY`.
+/// That is 3 % of the block, and each run is long enough for text to contain repetitions.
 const SAMPLE_BYTES: usize = 1 << 10;
 
-/// Not a multiple of the page size, so that the pieces come from different parts of their pages.
+/// Not a multiple of the page size, so that the samples come from different parts of their pages.
 const SAMPLE_EVERY: usize = 33_500;
 
 /// A member's header without name and time (RFC 1952, section 2.3).
@@ -31,13 +31,13 @@ const MEMBER_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// An empty stored block that is marked as the last one.
 const LAST_STORED_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
 
-/// Room for the headers and the trailer of a stored member.
+/// Capacity for the headers and the trailer of a stored (uncompressed) member.
 const STORED_OVERHEAD_BYTES: usize = 64;
 
-/// The window and the tables of one compressor.
+/// Memory for the window and the tables of one compressor.
 const COMPRESSOR_BYTES: usize = 384 << 10;
 
-/// The memory that `compress` takes: its compressors, and the blocks in the queues.
+/// The memory that `compress` needs for its compressors and for the queued blocks.
 pub(crate) fn memory_bytes() -> u64 {
     (COMPRESSORS * COMPRESSOR_BYTES + (2 * COMPRESSORS + 5) * chunk_bytes()) as u64
 }
@@ -90,8 +90,8 @@ fn compress_jobs(queue: &Receiver<GzipJob>) {
     }
 }
 
-/// Makes a gzip member. Photos and encrypted data are stored: compressing them is slow and adds 5
-/// %.
+/// Builds a gzip member. Incompressible data, such as photos or ciphertext, is stored as it is,
+/// because compressing it is slow and adds 5%.
 fn compress_block(block: &[u8]) -> io::Result<Vec<u8>> {
     let pieces = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
     let sample = pieces.collect::<Vec<_>>().concat();
@@ -104,7 +104,7 @@ fn compress_block(block: &[u8]) -> io::Result<Vec<u8>> {
     Ok(stored_member(block))
 }
 
-/// Makes a member of stored blocks (RFC 1951, section 3.2.4), without the cost of a compressor.
+/// Builds a member from stored blocks (RFC 1951, section 3.2.4), without the cost of a compressor.
 fn stored_member(bytes: &[u8]) -> Vec<u8> {
     let mut member = Vec::with_capacity(bytes.len() + STORED_OVERHEAD_BYTES);
     member.extend(MEMBER_HEADER);

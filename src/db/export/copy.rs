@@ -1,7 +1,9 @@
-//! Copies a snapshot to a file with SQLite's backup API.
+//! Copies a snapshot to a file with SQLite's backup API, for exports that need a file instead of a
+//! stream.
 //!
-//! The source holds a read transaction, so concurrent writes never restart the copy. It runs in
-//! steps only so that it can be cancelled. The result is a single file in rollback-journal mode.
+//! The source holds a read transaction, so concurrent writes never restart the copy. The copy runs
+//! in steps only so that it can be cancelled. The result is a single file in rollback-journal mode,
+//! whose pages have been verified against the snapshot's checksums.
 
 use std::io::{self, BufReader, Read as _};
 use std::path::Path;
@@ -25,16 +27,18 @@ const PIECE_PAGES: i32 = 1024;
 /// SQLite instructions between cancellation checks during VACUUM.
 const VACUUM_INSTRUCTIONS: i32 = 100_000;
 
-/// Delay before retrying a busy step. This is unexpected, as the destination is private.
+/// Delay before retrying a step that returned busy, which is unexpected because the destination is
+/// private.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Copies `snapshot` into a new, private file. Polls `goes_on` every few milliseconds and cancels
-/// if it returns false. On error, the caller removes the partial file.
+/// Copies `snapshot` into a new, private file. Polls `should_continue` every few milliseconds and
+/// cancels if it returns false. On error, the caller removes the partial file.
 pub fn copy(snapshot: &Snapshot, path: &Path, goes_on: impl FnMut() -> bool) -> io::Result<()> {
     copy_checked(snapshot, path, goes_on).map(drop)
 }
 
-/// Like [`copy`]. Later reads of the file are checked too, as long as the result exists.
+/// Like [`copy`], but later reads of the file are also verified by checksum for as long as the
+/// returned handle exists.
 pub(crate) fn copy_checked(
     snapshot: &Snapshot,
     path: &Path,

@@ -1,6 +1,17 @@
 //! Exports a snapshot of the database, for a backup or for another node.
 //!
-//! The formats are pages, files, deltas and SQL dumps, with or without gzip.
+//! | module | purpose |
+//! |---|---|
+//! | `snapshot` | a read-only state of the database as of one log entry |
+//! | `pages` | streams a snapshot as a database file, without a copy on disk |
+//! | `copy` | copies a snapshot to a file |
+//! | `vacuum` | produces a compacted copy |
+//! | `dump` | streams a snapshot as SQL text |
+//! | `delta` | the blocks in which two files differ |
+//! | `previous` | reads the database that the last load replaced |
+//! | `compress` | parallel gzip |
+//! | `pipe` | connects a producer thread to the reader of an export |
+//! | `start` | the metadata that point-in-time recovery needs about a base backup |
 
 pub mod compress;
 pub mod copy;

@@ -10,27 +10,27 @@ use crate::db::files::header::reset_counters;
 use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
 use crate::db::write::changes::PAGE_COUNT;
 
-/// Bytes read at a time, while the snapshot is locked: some tens of microseconds of work.
+/// Bytes read at a time while the snapshot is locked: some tens of microseconds of work.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A caller's buffer of this size holds any page, so it is filled without the chunk.
+/// A caller's buffer of this size can hold any page, so it is filled directly, bypassing `chunk`.
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// The journal mode written to the header of the exported file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Journal {
-    /// A WAL database, as the node's own file.
+    /// A WAL database, like the node's own file.
     Wal,
     /// A rollback-journal database, for programs that want a single file.
     Delete,
 }
 
-/// The pages of a snapshot, in order.
+/// A reader that yields the pages of a snapshot in order.
 #[derive(Debug)]
 pub struct Pages {
     snapshot: Snapshot,
     journal: Journal,
-    /// Whether the header loses what differs between nodes.
+    /// Whether to normalise the header fields that differ between nodes.
     is_uniform: bool,
     next_page: u32,
     chunk: Cursor<Vec<u8>>,
@@ -42,13 +42,14 @@ impl Pages {
         Self::starting_at(snapshot, journal, 0)
     }
 
-    /// Like `new`, but leaves out the first `offset` bytes.
+    /// Like `new`, but skips the first `offset` bytes.
     pub fn starting_at(snapshot: Snapshot, journal: Journal, offset: u64) -> io::Result<Self> {
         Self::open(snapshot, journal, offset, false)
     }
 
-    /// Like `starting_at`, but nodes with equal pages and one version of SQLite give equal bytes.
-    /// Entries are never applied to such a backup: those of old releases need the header as it was.
+    /// Like `starting_at`, but all nodes with the same pages and SQLite version produce identical
+    /// bytes. Log entries are never applied to such a backup, because entries from old releases
+    /// need the original header.
     pub(crate) fn uniform(snapshot: Snapshot, journal: Journal, offset: u64) -> io::Result<Self> {
         Self::open(snapshot, journal, offset, true)
     }
@@ -115,7 +116,7 @@ impl Pages {
     }
 }
 
-/// Gives the fields of a header that differ between nodes the same valid values everywhere.
+/// Sets the header fields that differ between nodes to valid values that are the same everywhere.
 pub(in crate::db) fn make_uniform(header: &mut [u8], pages: u32) {
     // The counters count transactions, and each node batches its entries differently.
     reset_counters(header);

@@ -1,7 +1,9 @@
-//! A bounded pipe of reusable chunks from a producer thread to a reader.
+//! A bounded pipe of reusable chunks from a producer thread, such as a dump or a compressor, to a
+//! reader.
 //!
-//! The reader sees EOF only if the producer succeeds. A producer's error or panic becomes a read
-//! error. Dropping the reader stops the producer at its next chunk.
+//! The reader sees EOF only if the producer succeeds, so that a failed export never looks complete.
+//! A producer's error or panic becomes a read error. Dropping the reader stops the producer at its
+//! next chunk.
 
 use std::io::{self, BufRead as _, Cursor, Read, Write};
 use std::time::Duration;
@@ -19,10 +21,11 @@ const CHUNKS_WAITING: usize = 1;
 /// How often a blocked producer checks for cancellation.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// The least chunk size, under a small memory budget.
+/// The minimum chunk size, which applies under a small memory budget.
 const CHUNK_BYTES_MIN: usize = 64 << 10;
 
-/// The size of a chunk. Others use it for their buffers, so that all shrink with the budget.
+/// The size of a chunk. Other export modules size their buffers by it, so that all of them shrink
+/// with the memory budget.
 pub(super) fn chunk_bytes() -> usize {
     memory::scaled(CHUNK_BYTES).max(CHUNK_BYTES_MIN)
 }
@@ -104,8 +107,8 @@ impl PipeSink {
         &mut self.chunk
     }
 
-    /// Sends the chunk if it is full, polling `may_go_on` while blocked. Fails if `may_go_on` fails
-    /// or the reader is gone.
+    /// Sends the chunk if it is full, polling `check_aborted` while blocked. Fails if
+    /// `check_aborted` fails or the reader has been dropped.
     pub(super) fn send_if_full(
         &mut self,
         may_go_on: impl Fn() -> io::Result<()>,

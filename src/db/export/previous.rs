@@ -1,7 +1,9 @@
-//! Reads the database that the last load replaced.
+//! Reads the database that the last load (an upload of a SQLite file) replaced, so that the load
+//! can be undone.
 //!
-//! The mark names its file, and nothing writes to that file. It keeps its WAL if a reader held up
-//! the last checkpoint.
+//! The checkpoint record (`Mark`) names that file, and nothing writes to it any more. The file
+//! still has its WAL if a reader kept the last checkpoint from completing, and the WAL is then
+//! merged into the stream.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -14,7 +16,7 @@ use crate::os::fs::{self, File};
 use crate::raft::EntryId;
 use crate::storage::durable;
 
-/// The previous database, open for reading. A later load does not disturb it.
+/// The previous database, open for reading. A later load does not affect this reader.
 pub struct Previous {
     /// The name of its file, which changes with every load.
     pub name: String,
@@ -25,11 +27,12 @@ pub struct Previous {
 }
 
 impl Previous {
-    /// Opens the previous database in `folder`. Returns `None` if none is kept.
+    /// Opens the previous database in `dir`. Returns `None` if none is kept.
     pub fn open(folder: &Path) -> io::Result<Option<Self>> {
         let Some(path) = path_in(folder)? else { return Ok(None) };
         let previous = Self::at(&path).map_err(|error| durable::at(&path, &error))?;
-        // A load writes the mark before it removes the WAL, so an equal mark rules that out.
+        // A load writes the checkpoint record before it removes the WAL. If the record still names
+        // this file, its WAL was not removed while it was being opened.
         if path_in(folder)?.as_ref() != Some(&path) {
             return Err(io::Error::other("another load has just replaced it"));
         }
@@ -51,7 +54,8 @@ impl Previous {
     }
 }
 
-/// An operator may have deleted the file to free space.
+/// The path of the previous database. `None` if none is kept, or if an operator has deleted the
+/// file to free space.
 fn path_in(folder: &Path) -> io::Result<Option<PathBuf>> {
     let mark = Mark::read(folder).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(mark.undo.map(|name| folder.join(name)).filter(|path| fs::is_present(path)))

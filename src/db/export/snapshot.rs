@@ -1,11 +1,13 @@
-//! Snapshots: states of the database, pinned to one entry. Every backup starts from one.
+//! Snapshots: read-only states of the database, each pinned to one log entry. Every backup starts
+//! from a snapshot.
 //!
-//! The writer opens a snapshot between batches in under a millisecond. A snapshot never blocks
-//! writes, but it keeps the WAL from restarting. [`Pins`] therefore tracks all snapshots and aborts
-//! the oldest at a limit. An aborted backup must fail and never look complete.
+//! The writer thread opens a snapshot between batches in under a millisecond. A snapshot never
+//! blocks writes, but it keeps the WAL from restarting. [`Pins`] therefore tracks all snapshots and
+//! aborts the oldest when a limit is reached. An aborted backup must fail and never look complete.
 //!
-//! A snapshot for another member has no age or WAL limit, because on a slow link it would restart
-//! forever. Its sender aborts it if it stalls. This module aborts it only for low disk space.
+//! A snapshot for another member has no age or WAL limit, because on a slow link its transfer would
+//! restart forever. Its sender aborts it if it stalls. This module aborts it only when disk space
+//! is low.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +40,7 @@ pub(crate) const LOCK_BYTE: u32 = 1 << 30;
 /// free little, just when a backup may be needed.
 pub const WAL_BYTES_WORTH_FREEING: u64 = 8 << 20;
 
-/// For a snapshot that holds up no writer.
+/// Limits for a snapshot that cannot delay a writer.
 pub(super) const NO_LIMITS: Limits =
     Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
 
@@ -62,7 +64,7 @@ enum SnapshotPurpose {
     Member,
 }
 
-/// Which limit ended a snapshot.
+/// The limit that aborted a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Breach {
     /// The WAL has grown past [`Limits::wal_bytes_max`].
@@ -83,9 +85,9 @@ pub struct Status {
     pub limits: Limits,
     /// Snapshots that are open.
     pub pinned: usize,
-    /// Age of the oldest of them.
+    /// Age of the oldest open snapshot.
     pub oldest: Option<Duration>,
-    /// Snapshots ended by a limit since the start.
+    /// Snapshots aborted by a limit since startup.
     pub ended: u64,
 }
 
@@ -103,7 +105,7 @@ pub struct Snapshot {
     standing: Standing,
     page_bytes: u32,
     pages: u32,
-    /// That of its source, for use while the source is locked.
+    /// The same version as in `pin.source`, for use while that mutex is locked.
     version: Weak<PinnedVersion>,
 }
 
@@ -115,15 +117,15 @@ struct PinRegistry {
     open: Mutex<Vec<Arc<SnapshotPin>>>,
 }
 
-/// One open snapshot, as its owner and the registry share it.
+/// The state of an open snapshot that is shared between its `Snapshot` and the registry.
 struct SnapshotPin {
     since: Instant,
-    /// The last entry that it shows.
+    /// The last entry that the snapshot includes.
     at: EntryId,
     purpose: SnapshotPurpose,
     breach: OnceLock<Breach>,
     interrupt: OnceLock<InterruptHandle>,
-    /// Locked by the owner while it reads; `None` once the snapshot is ended.
+    /// Locked while the `Snapshot` reads. `None` once the snapshot has been aborted.
     source: Mutex<Option<SnapshotSource>>,
 }
 
@@ -131,7 +133,8 @@ struct SnapshotPin {
 enum SnapshotSource {
     /// A read transaction on a file that has no cache and no checksums.
     File(Connection),
-    /// A version of a node's database. The owner opens the connection when it first runs SQL.
+    /// A version of a node's database, including its cached pages. The connection is opened when
+    /// the snapshot first runs SQL.
     Version(Arc<PinnedVersion>, Option<Connection>),
 }
 
@@ -156,7 +159,7 @@ impl Unpinned {
         Self { purpose: SnapshotPurpose::Member, ..self }
     }
 
-    /// Pins a version of a node's database, in place of the file that was opened.
+    /// Pins a version of a node's database, instead of the file that was opened.
     pub(in crate::db) fn pin_version(
         self,
         pinned: Arc<PinnedVersion>,
@@ -180,7 +183,8 @@ impl SnapshotSource {
         match self {
             Self::File(connection) | Self::Version(_, Some(connection)) => Ok(connection),
             Self::Version(pinned, unopened) => {
-                // It outlives the job that needs it first.
+                // Do not charge the connection to the current memory job, because it outlives that
+                // job.
                 let open = || cache::open_pinned(pinned, TO_READ).and_then(configure);
                 let connection = memory::uncharged(open)?;
                 connection.execute_batch("BEGIN; PRAGMA main.page_count")?;
@@ -200,7 +204,7 @@ fn configure(connection: Connection) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-/// Reads a page through SQLite, which knows its place in the WAL.
+/// Reads a page through SQLite, so that a newer version in the WAL is taken into account.
 pub(crate) fn read_page<T>(
     connection: &Connection,
     page: u32,
@@ -212,7 +216,7 @@ pub(crate) fn read_page<T>(
 }
 
 impl Snapshot {
-    /// Opens a database that nothing changes, and whose last entry has this index.
+    /// Opens a database that nothing else changes. `index` is the Raft index of its last entry.
     pub(crate) fn of_closed(path: &Path, index: u64) -> io::Result<Self> {
         connect(Path::new(&immutable_uri(path)))
             .and_then(|unpinned| unpinned.pin(EntryId { term: 0, index }, &Pins::new(NO_LIMITS)))
@@ -229,7 +233,7 @@ impl Snapshot {
         Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, version: Weak::new() })
     }
 
-    /// Gives the snapshot of a simulated node its position in the log.
+    /// Sets the applied state of a simulated node's snapshot.
     #[cfg(test)]
     pub(crate) fn standing_at(mut self, standing: Standing) -> Self {
         self.standing = standing;
@@ -240,7 +244,7 @@ impl Snapshot {
         LOCK_BYTE / self.page_bytes + 1
     }
 
-    /// Fails if a page of a backup differs from the main file's checksum.
+    /// Verifies a page of a backup against the main file's checksum for that page.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         let Some(version) = self.version.upgrade().map(|it| it.version()) else { return Ok(()) };
         if page == self.unused_page() || !version.is_in_main(page) {
@@ -278,17 +282,17 @@ impl Snapshot {
         self.standing.applied
     }
 
-    /// The position in the log.
+    /// The applied state: the position in the log and the replicated metadata.
     pub fn standing(&self) -> &Standing {
         &self.standing
     }
 
-    /// Bytes of a page.
+    /// Page size in bytes.
     pub fn page_bytes(&self) -> u32 {
         self.page_bytes
     }
 
-    /// Pages of the database; at least 1.
+    /// The number of pages, at least 1.
     pub fn pages(&self) -> u32 {
         self.pages
     }
@@ -395,7 +399,8 @@ impl Pins {
         Some(breach)
     }
 
-    /// Whether a snapshot lacks this entry. Only such a one keeps a checkpoint from copying it.
+    /// Whether a live snapshot predates `entry`. Only such a snapshot keeps a checkpoint from
+    /// copying that entry's pages.
     pub(crate) fn has_older_than(&self, entry: EntryId) -> bool {
         self.lock().iter().any(|pin| pin.breach.get().is_none() && pin.at.index < entry.index)
     }
@@ -428,8 +433,8 @@ impl Pins {
 }
 
 impl SnapshotPin {
-    /// Closes an aborted snapshot whose owner is not reading, for example while blocked on a slow
-    /// client. An owner that is reading closes it itself.
+    /// Closes an aborted snapshot that is not being read, for example because its thread is blocked
+    /// on a slow client. A thread that is reading closes the snapshot itself.
     fn release_if_ended(&self) {
         if self.breach.get().is_none() {
             return;

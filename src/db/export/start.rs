@@ -1,4 +1,5 @@
-//! The metadata of a base backup, which point-in-time recovery needs to apply log entries to it.
+//! The metadata of a base backup, which point-in-time recovery needs in order to apply archived log
+//! entries to it: the position in the log, the original file header, and a digest of the pages.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -22,7 +23,7 @@ const PAGES_AT_ONCE: u32 = 64;
 /// The state of the database when a backup was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// The position in the log.
+    /// The applied state: the position in the log and the replicated metadata.
     pub standing: Standing,
     /// The file header. SQLite's backup API changes it, and entries expect the original.
     pub(in crate::db) header: [u8; HEADER_BYTES],
@@ -40,7 +41,7 @@ struct StoredStart {
 }
 
 impl Start {
-    /// Reads the whole snapshot. Cancels if `goes_on` returns false.
+    /// Reads the whole snapshot. Cancels if `should_continue` returns false.
     pub fn of(snapshot: &Snapshot, goes_on: &dyn Fn() -> bool) -> io::Result<Self> {
         let mut page = vec![0; snapshot.page_bytes() as usize];
         snapshot.read_pages(1, &mut page)?;
@@ -51,12 +52,12 @@ impl Start {
         })
     }
 
-    /// Gives an decompressed backup the header that the database had.
+    /// Writes the database's original header back into a decompressed backup.
     pub fn restore_header(&self, copy: &Path) -> io::Result<()> {
         OpenOptions::new().write(true).open(copy)?.write_all_at(&self.header, 0)
     }
 
-    /// The form in which it is stored.
+    /// Serialises the metadata for storage.
     pub fn to_json(&self) -> Value {
         let standing: Value = serde_json::from_slice(&self.standing.encode()).expect("it is JSON");
         let (header, digest) = (STANDARD.encode(self.header), self.digest.clone());

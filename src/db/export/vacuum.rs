@@ -1,8 +1,9 @@
-//! Makes a compacted backup of a snapshot with `VACUUM INTO`.
+//! Produces a compacted backup of a snapshot with `VACUUM INTO`.
 //!
 //! SQLite cannot vacuum inside a transaction, so the snapshot is first copied to a file. That takes
-//! about a second per gigabyte and then releases the WAL. The copy is vacuumed into a second file,
-//! which is unlinked before it is sent. Files left by a crash end in `.tmp`.
+//! about a second per gigabyte, after which the snapshot no longer holds the WAL. The copy is
+//! vacuumed into a second file, which is unlinked before it is sent. Files left by a crash end in
+//! `.tmp`.
 
 use std::io::{self, Read, Write as _};
 use std::path::Path;
@@ -25,7 +26,7 @@ pub struct Vacuumed {
     bytes: u64,
 }
 
-/// Copies and vacuums `snapshot` in `folder`. `name` must be unique to this call. `goes_on` is
+/// Copies and vacuums `snapshot` in `dir`. `name` must be unique to this call. `should_continue` is
 /// polled every few milliseconds.
 ///
 /// # Errors

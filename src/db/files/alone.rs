@@ -1,7 +1,9 @@
-//! The empty file `alone-TERM-INDEX` says that this node went on without other voters there.
+//! The empty marker file `alone-TERM-INDEX` records that, from this log entry on, the node
+//! continued without the other voters, because it took over or they were removed.
 //!
-//! A voter that was left behind still lists this node as a member. Its database must never replace
-//! this one. The name holds the fact, because it must outlast the mark, the identity and the log.
+//! A voter that was left behind still lists this node as a member, and that voter's database must
+//! never replace this node's. The entry is stored in the file name, so that it survives the loss of
+//! the checkpoint record (`Mark`), the identity file and the log.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +13,8 @@ use crate::storage::durable;
 
 const PREFIX: &str = "alone-";
 
-/// Only warns of a failure, because a node must run on a full disk.
+/// Creates the marker, or advances it to `since`. A failure is only logged, because a node must
+/// keep running on a full disk.
 pub(crate) fn write(folder: &Path, since: EntryId) {
     let new = path(folder, since);
     let written = match read(folder) {

@@ -1,18 +1,21 @@
-//! Checkpoints: copying the WAL into the main file while keeping the mark accurate.
+//! Checkpoints: copying the WAL into the main file while keeping the checkpoint record (`Mark`)
+//! accurate. That record tells crash recovery which log entry the files correspond to, and which
+//! WAL frames to keep.
 //!
-//! No transaction may write the WAL during a checkpoint. Crash safety depends on this order:
+//! No transaction may write to the WAL during a checkpoint. Crash safety depends on this order:
 //!
-//! 1. Record the WAL's frame count and salts, and the last applied entry.
+//! 1. Read the WAL's frame count and salts, and the last applied entry.
 //! 2. Sync the WAL.
-//! 3. Write the mark as `Draining`, with a new database checksum. The log may now drop all before
-//!    that entry.
+//! 3. Write the record as `Draining` (the database is the main file plus those frames), with a new
+//!    database checksum. The log may now drop everything before that entry.
 //! 4. Copy the WAL into the main file as far as readers allow, and sync it.
-//! 5. If everything was copied, sync `sums` and write the mark as `Whole`.
+//! 5. If everything was copied, sync the page checksums in `sums` and write the record as `Whole`
+//!    (the WAL is not needed).
 //!
 //! Step 5 is needed because the next transaction restarts the WAL. A crash could then leave any mix
 //! of old and unsynced frames.
 //!
-//! Only the copying needs SQLite. So `write_back` can leave all the syncs to another thread.
+//! Only the copying needs SQLite, so `db::write_back` can leave all the syncs to another thread.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,17 +34,18 @@ use crate::db::run::fault::Fault;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
-/// The mark on the disk and the folder it is in. The writer owns it.
+/// The checkpoint record as stored on disk, with its directory and the page checksums. The writer
+/// thread owns this value.
 #[derive(Debug)]
 pub struct Marked {
     folder: PathBuf,
     mark: Mark,
     verified: VerifiedSums,
-    /// Whether the folder has been synced since the WAL was created.
+    /// Whether the directory has been synced since the WAL was created.
     has_synced_name: bool,
 }
 
-/// A checkpoint whose frames are marked, and may be copied.
+/// A checkpoint after step 3: the record covers its frames, so they may be copied.
 pub(in crate::db) struct Draining {
     pub(in crate::db) frames: u32,
 }
@@ -62,32 +66,33 @@ pub struct Checkpoint {
 /// Why a checkpoint failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// A sync failed: the kernel may have dropped the pages. The process must end.
+    /// A sync failed, so the kernel may have dropped the pages. The process must exit.
     #[error("disk I/O error in the sync of a checkpoint: {0}")]
     Sync(io::Error),
-    /// SQLite failed, for example on a full disk. The mark on disk is valid. Retry later.
+    /// SQLite failed, for example on a full disk. The checkpoint record on disk is valid. Retry
+    /// later.
     #[error("cannot checkpoint: {0}")]
     Database(rusqlite::Error),
-    /// The WAL was copied, but the mark does not say so: no transaction may begin before a
-    /// checkpoint has succeeded.
+    /// The WAL was copied, but the checkpoint record could not be updated. No transaction may begin
+    /// until a checkpoint has succeeded.
     #[error("cannot write the mark file after a checkpoint: {0}")]
     Unmarked(io::Error),
     /// WAL frames are corrupt. The process must exit. The next start rebuilds them from the log.
     #[error("the WAL is corrupt: {0}")]
     Damaged(io::Error),
-    /// Writing the mark or reading a file failed. Retry later.
+    /// Writing the checkpoint record or reading a file failed. Retry later.
     #[error("cannot checkpoint: {0}")]
     Files(io::Error),
 }
 
 impl Marked {
-    /// Takes over the mark that recovery found.
+    /// Wraps the checkpoint record that recovery found, and loads the page checksums.
     pub fn new(folder: PathBuf, mark: Mark) -> Self {
         let checksum = Mark::read_with_checksum(&folder).ok().and_then(|(_, checksum)| checksum);
         Self::with_checksum(folder, mark, checksum)
     }
 
-    /// Like `new`, for a mark that the disk may not have yet.
+    /// Like `new`, for a record that may not be on disk yet.
     pub(super) fn with_checksum(
         folder: PathBuf,
         mark: Mark,
@@ -97,7 +102,8 @@ impl Marked {
         Self { folder, mark, verified, has_synced_name: false }
     }
 
-    /// A copy for a thread that writes the next mark. It must replace this one afterwards.
+    /// Returns a copy for a thread that writes the next record. The copy must replace `self`
+    /// afterwards.
     pub(in crate::db) fn duplicate(&self) -> Self {
         let (folder, mark, verified) =
             (self.folder.clone(), self.mark.clone(), self.verified.clone());
@@ -108,7 +114,8 @@ impl Marked {
         &self.verified
     }
 
-    /// Whether the pages contradict the mark, and no checksum tells which one is damaged.
+    /// Whether the pages contradict the record's database checksum, with no page checksum to show
+    /// which page is damaged.
     pub(crate) fn is_unproven(&self) -> bool {
         self.sums().is_unverified()
     }
@@ -125,18 +132,19 @@ impl Marked {
         }
     }
 
-    /// Keeps the database checksum for the time when another file has replaced the database.
+    /// Saves the database checksum, so that this file can still be verified after a load has
+    /// replaced it.
     pub(super) fn save_undo_checksum(&self) -> io::Result<()> {
         let page_bytes = self.sums().page_bytes();
         undo_checksum::write(&self.folder, &self.mark.database, page_bytes, self.verified.checksum)
     }
 
-    /// The mark as it is on the disk.
+    /// The checkpoint record as stored on disk.
     pub fn mark(&self) -> &Mark {
         &self.mark
     }
 
-    /// The folder of the mark and of the database.
+    /// The directory of the checkpoint record and the database.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
@@ -146,13 +154,14 @@ impl Marked {
         self.mark.path(&self.folder)
     }
 
-    /// Replaces the mark on disk. On error, the mark in memory is unchanged. If it names another
-    /// database file, that file is read and must not be open yet.
+    /// Replaces the checkpoint record on disk. On error, the record in memory is unchanged. If
+    /// `mark` names another database file, that file is read and must not be open yet.
     pub fn replace(&mut self, mark: Mark) -> io::Result<()> {
         if mark.database == self.mark.database {
             return self.replace_with_checksum(mark, self.verified.checksum);
         }
-        // If the old mark stays, its checksums are lost, and the next start computes them.
+        // If writing the record fails, the old file's page checksums are lost, and the next start
+        // recomputes them.
         let verified = verify::load_sums(&self.folder, &mark, None, self.sums().healer().clone());
         if verified.sums.is_unverified() {
             return Err(io::Error::other(format!("{} cannot be read", mark.database)));
@@ -168,9 +177,10 @@ impl Marked {
         Ok(())
     }
 
-    /// Checkpoints everything the writer has committed, which `standing` describes.
+    /// Checkpoints everything that the writer has committed. `standing` is the applied state after
+    /// those commits.
     ///
-    /// Waits up to `timeout` for older readers, so the WAL can restart even if reads overlap.
+    /// Waits up to `timeout` for older readers, so that the WAL can restart even if reads overlap.
     ///
     /// # Errors
     /// Some variants require the process to exit, and one forbids new transactions.
@@ -183,8 +193,8 @@ impl Marked {
         self.checkpoint_with(writer, standing, &mut || Some(timeout))
     }
 
-    /// Like `checkpoint`. It calls `on_marked` between steps 3 and 4, which returns the timeout, or
-    /// `None` to copy nothing.
+    /// Like `checkpoint`, but calls `on_marked` between steps 3 and 4. The callback returns the
+    /// timeout, or `None` to copy nothing.
     pub(in crate::db) fn checkpoint_with(
         &mut self,
         writer: &mut Connection,
@@ -198,7 +208,8 @@ impl Marked {
         self.end(standing, &draining, copied)
     }
 
-    /// Steps 2 and 3, for a WAL with so many frames, of which so many are copied.
+    /// Performs steps 2 and 3 for a WAL of `frames` frames, of which `copied` are already in the
+    /// main file.
     pub(in crate::db) fn begin(
         &mut self,
         standing: &Standing,
@@ -213,13 +224,16 @@ impl Marked {
         let header = header.ok_or_else(invalid).map_err(CheckpointError::Files)?;
         durable::sync_file(&path).map_err(CheckpointError::Sync)?;
         if !self.has_synced_name {
-            // Otherwise a power cut could keep the mark but lose the WAL that it refers to.
+            // Otherwise a power cut could keep the checkpoint record but lose the WAL that it
+            // refers to.
             durable::sync_folder_of(&path).map_err(CheckpointError::Sync)?;
             self.has_synced_name = true;
         }
-        // Verify the frames before marking them, while a restart can still rebuild them.
+        // Verify the frames before the record covers them, while a restart can still rebuild them
+        // from the log.
         let sums = self.sums();
-        // SQLite may have computed its own checksums again, from what the disk held.
+        // Compare with the checksums taken at write time too, because SQLite may have recomputed
+        // its own from the data on disk.
         let is_as_noted = |frame, id, _: &[u8]| {
             sums.in_wal(header.salt_bytes(), frame).is_none_or(|noted| noted == id)
         };
@@ -237,7 +251,8 @@ impl Marked {
         Ok(Draining { frames })
     }
 
-    /// Ends step 4, after which so many frames are copied and synced, and takes step 5.
+    /// Finishes a checkpoint. `copied` is the number of frames that step 4 has copied and synced.
+    /// If that is all of them, this performs step 5.
     pub(in crate::db) fn end(
         &mut self,
         standing: &Standing,
@@ -252,7 +267,7 @@ impl Marked {
         Ok(Checkpoint { compacted_to: standing.applied, complete, frames, copied })
     }
 
-    /// The checksum of the marked database with `written` on top.
+    /// The database checksum after applying `written` to the state in the checkpoint record.
     fn checksum_after(&self, written: &FrameSummary) -> io::Result<DatabaseChecksum> {
         let VerifiedSums { sums, checksum, marked } = &self.verified;
         debug_assert_eq!(sums.database(), self.database(), "the checksums are of the marked file");
@@ -260,8 +275,8 @@ impl Marked {
         checksum.after((marked.database_pages, sums.page_bytes()), sum_of, written)
     }
 
-    /// Notes that the WAL's last commit has left the database at `standing`. `pages` are those in
-    /// the WAL, sorted, each with its checksum.
+    /// Records in `mark.spare` that the WAL's last commit left the database at `standing`. `pages`
+    /// lists the pages in the WAL, sorted, each with its checksum.
     pub(in crate::db) fn note_commit(
         &self,
         standing: &Standing,
@@ -275,8 +290,8 @@ impl Marked {
         }
     }
 
-    /// Writes the `Whole` mark if a failed checkpoint had already copied everything. No transaction
-    /// may begin before this succeeds, because it would restart the WAL.
+    /// Writes the `Whole` record if a failed checkpoint had already copied everything. No
+    /// transaction may begin before this succeeds, because it would restart the WAL.
     pub fn mark_if_copied(
         &mut self,
         writer: &Connection,
@@ -335,8 +350,8 @@ fn copy(writer: &mut Connection, timeout: Duration) -> rusqlite::Result<u32> {
     result.map(|(_, copied)| copied)
 }
 
-/// Truncates the WAL if it is fully copied and has no readers. The mark is `Whole` by then, so
-/// recovery does not need the WAL.
+/// Truncates the WAL if it is fully copied and has no readers. The checkpoint record is `Whole` by
+/// then, so recovery does not need the WAL.
 pub(in crate::db) fn shrink(writer: &mut Connection) -> rusqlite::Result<()> {
     let (frames, copied) = count(writer)?;
     if frames == copied {

@@ -1,8 +1,9 @@
-//! The checksums of a page and of a whole database. The mark stores the latter as `seal`.
+//! The checksums of a single page and of a whole database.
 //!
-//! The database checksum verifies the page checksums at each start. It also tells a copied file
-//! from a changed one. It is part of the mark, so no crash can separate the two. It is a sum with
-//! one term for each page, so a checkpoint updates it from only the pages that it writes.
+//! The database checksum verifies the stored page checksums at each start, and distinguishes a file
+//! that was merely copied from one that was changed. It is stored in the checkpoint record
+//! (`Mark`), as the field `seal`, so that no crash can leave the two out of step. It is a sum with
+//! one term for each page, so that a checkpoint can update it from only the pages that it writes.
 
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
@@ -17,7 +18,7 @@ use crate::storage::durable;
 /// Bytes read at a time: few system calls, and still within the processor's cache.
 const READ_BYTES: usize = 256 << 10;
 
-/// A version of a page.
+/// Identifies a version of a page by its number and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageId {
     pub(crate) page: u32,
@@ -28,7 +29,8 @@ pub(crate) struct PageId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) struct DatabaseChecksum(pub(super) u64);
 
-/// The checksum of a page's bytes. It is never 0, which version 1 of `sums` has for "unknown".
+/// The checksum of a page's bytes. It is never 0, which version 1 of the file `sums` uses for
+/// "unknown".
 pub(in crate::db) fn sum(page: &[u8]) -> u32 {
     crc32c::crc32c(page).max(1)
 }
@@ -47,8 +49,8 @@ pub(in crate::db) fn read_up_to(file: &File, offset: u64, into: &mut [u8]) -> io
     Ok(filled)
 }
 
-/// Fills what lies behind the end of the file with zeros, as SQLite does. A bad block gives zeros
-/// too, which then fail their check.
+/// Reads `into`, filling anything past the end of the file with zeros, as SQLite does. A bad block
+/// also reads as zeros, which then fail their checksum.
 pub(super) fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) -> io::Result<()> {
     let count = match read_up_to(file, offset, into) {
         Err(error) if durable::is_bad_block(&error) => 0,
@@ -58,8 +60,8 @@ pub(super) fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) -> io::Res
     Ok(())
 }
 
-/// Shows each page of a file to `see`. A file that is no database has none. SQLite must not have
-/// the file open, because closing it here would drop the locks.
+/// Calls `visit` with each page of a file, or never if the file is not a database. SQLite must not
+/// have the file open, because closing it here would drop SQLite's POSIX locks.
 pub(super) fn read_pages(
     path: &Path,
     mut visit: impl FnMut(u32, &[u8]) -> io::Result<()>,
@@ -86,8 +88,8 @@ pub(super) fn read_pages(
 }
 
 impl DatabaseChecksum {
-    /// Reads a whole file, and shows the checksum of each page to `see`. Returns `None` if it is no
-    /// database.
+    /// Computes the checksum of a whole file, and calls `visit` with the number and checksum of
+    /// each page. Returns `None` if the file is not a database.
     pub(super) fn of(path: &Path, mut visit: impl FnMut(u32, u32)) -> io::Result<Option<Self>> {
         let mut state = None;
         read_pages(path, |number, page| {
@@ -101,15 +103,15 @@ impl DatabaseChecksum {
         Ok(state.map(|(checksum, _)| checksum))
     }
 
-    /// Returns the database checksum after `written` is applied to a database of `pages`. `sum_of`
-    /// returns the checksum that a page had before.
+    /// Returns the database checksum after `written` is applied to a database of `pages` pages.
+    /// `sum_of` returns the previous checksum of a page.
     pub(super) fn after(
         mut self,
         (pages, page_bytes): (u32, u32),
         sum_of: impl Fn(u32) -> io::Result<u32>,
         written: &FrameSummary,
     ) -> io::Result<Self> {
-        // A missing page counts as one of zeros, so a hole in the file needs no term.
+        // A missing page counts as a page of zeros, so a hole in the file needs no term.
         let empty = sum(&vec![0; page_bytes as usize]);
         let kept =
             written.pages.iter().copied().filter(|(page, _)| *page <= written.database_pages);
@@ -121,7 +123,7 @@ impl DatabaseChecksum {
     }
 
     pub(super) fn change(&mut self, page: u32, old: u32, new: u32) {
-        // Without the mixing, two pages could change places unnoticed.
+        // Without the mixing, two pages could be swapped without changing the sum.
         let term = |sum| random::mix(u64::from(page) << 32 | u64::from(sum));
         self.0 = self.0.wrapping_sub(term(old)).wrapping_add(term(new));
     }

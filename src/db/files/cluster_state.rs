@@ -1,18 +1,21 @@
-//! Keeps the cluster state as the last key in the JSON of [`Standing::membership`].
+//! Stores the cluster state (the replicated users, backup targets, settings and locks) as the last
+//! key in the JSON of [`Standing::membership`].
 //!
-//! So the mark stores it, a snapshot carries it, and a load leaves it alone.
+//! `Standing` is the database's applied state. Embedding the cluster state there means that the
+//! checkpoint record (`Mark`) persists it, a snapshot carries it to other nodes, and loading
+//! another database leaves it unchanged.
 
 use super::mark::Standing;
 use crate::settings::{ClusterState, StateChange};
 
-/// No JSON string can hold this, because its quotes would be escaped.
+/// This text cannot occur inside a JSON string, where its quotes would be escaped.
 const KEY: &str = ",\"cluster_state\":";
 
 fn text_in(membership: &str) -> Option<&str> {
     membership.split_once(KEY)?.1.strip_suffix('}')
 }
 
-/// The state in the text of a [`Standing::membership`].
+/// Extracts the cluster state from the text of a [`Standing::membership`].
 pub(crate) fn state_in(membership: &str) -> ClusterState {
     text_in(membership).and_then(ClusterState::decode).unwrap_or_default()
 }
@@ -26,7 +29,8 @@ impl Standing {
         self.membership.contains(KEY)
     }
 
-    /// An unreadable state must not pass for one without users.
+    /// False if a cluster state is present but cannot be parsed. Such a state must not be mistaken
+    /// for one without users.
     pub(super) fn is_cluster_state_readable(&self) -> bool {
         !self.has_cluster_state() || self.cluster_state().has_begun()
     }
@@ -51,7 +55,8 @@ impl Standing {
     pub(crate) fn change_cluster_state(&mut self, change: StateChange) {
         let mut state = self.cluster_state();
         if !change.follows(&state) {
-            // A record is always replaced whole, so the change is still right for its own records.
+            // A change always replaces whole records, so it is still correct for the records that
+            // it contains.
             log::warn!(
                 "the leader's change does not follow version {} of the locks and settings here, \
                  because a log has lost entries: `quorlite repair` on this node takes the leader's",
@@ -62,8 +67,8 @@ impl Standing {
         self.set_cluster_state(&state);
     }
 
-    /// Keeps only the records that differ from `base`, because `mark.spare` gets a mark for each
-    /// commit.
+    /// Keeps only the records that differ from `base`, to save space in `mark.spare`, to which a
+    /// checkpoint record is appended for each commit.
     pub(super) fn shorten_cluster_state(&mut self, base: &Self) {
         if self.has_cluster_state() {
             let changes = base.cluster_state().changes_up_to(&self.cluster_state());

@@ -96,8 +96,8 @@ impl DatabaseHeader {
         self.pages.map(|pages| u64::from(pages) * u64::from(self.page_bytes))
     }
 
-    /// Checks that the file is not truncated. It may be longer than the header says, because SQLite
-    /// can preallocate space (SQLite: c3ref/c_fcntl_begin_atomic_write.html,
+    /// Checks that the file is not truncated. It may be longer than the header specifies, because
+    /// SQLite can preallocate space (SQLite: c3ref/c_fcntl_begin_atomic_write.html,
     /// `SQLITE_FCNTL_CHUNK_SIZE`).
     ///
     /// # Errors
@@ -121,9 +121,9 @@ pub(super) fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// Gives the counters, which differ between nodes, the same valid values everywhere.
+/// Sets the counters, which differ between nodes, to valid values that are the same everywhere.
 pub(in crate::db) fn reset_counters(header: &mut [u8]) {
-    // The page count is valid if the two change counters are equal. SQLite's version follows.
+    // The page count is valid only if the counters at 24 and 92 are equal. 96 is SQLite's version.
     for (at, value) in [(24, 1), (92, 1), (96, rusqlite::version_number())] {
         header[at..at + 4].copy_from_slice(&value.to_be_bytes());
     }

@@ -1,7 +1,9 @@
-//! Replaces a page that fails its checksum, in the thread that has met it.
+//! Repairs ("heals") a page that fails its checksum, on the thread whose read found the damage.
 //!
-//! The page is asked for by its number and checksum, and the answer is checked too. So it does not
-//! matter who supplies it. A page that nobody has fails its read, and only that.
+//! The page is read again, then looked for in memory, and finally requested from a `PageSource`,
+//! such as the other nodes. It is requested by number and checksum, and every answer is verified,
+//! so it does not matter who supplies it. If no source has the page, only the reads of that page
+//! fail.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
@@ -20,17 +22,20 @@ use crate::os::fs::File;
 use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
 
-/// Reads of a page that nobody had fail at once for this long, so that they do not queue up.
+/// After a failed repair, reads of the page fail immediately for this long, so that they do not
+/// queue up.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// The most unhealed pages that are remembered. A file with more is replaced as a whole.
+/// The maximum number of unrepaired pages to track. A file with more is replaced as a whole.
 const UNHEALED_MAX: usize = 10_000;
 
-/// Offers versions of a page, each with a description of its origin, until one is taken.
+/// Passes candidates for a page to the callback, each with a description of its origin, until the
+/// callback accepts one by returning true.
 pub(crate) type PageSource =
     Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
 
-/// Where a node gets good pages, and how many it has healed. It outlives each database file.
+/// A node's source of intact pages, and its repair statistics. It is shared by successive database
+/// files.
 #[derive(Clone, Default)]
 pub(crate) struct Healer(Arc<HealerState>);
 
@@ -44,9 +49,9 @@ struct HealerState {
 /// The corrupt pages of one database.
 #[derive(Debug, Default)]
 pub(super) struct CorruptPages {
-    /// The pages that could not be healed, and when that was last tried.
+    /// The pages that could not be repaired, each with the time of the last attempt.
     unhealed: BTreeMap<PageLocation, (PageId, Instant)>,
-    /// It stays open, because closing it would drop SQLite's POSIX locks.
+    /// The main file. It stays open, because closing it would drop SQLite's POSIX locks.
     main: Option<Arc<File>>,
 }
 
@@ -55,12 +60,12 @@ impl Healer {
         *os::lock(&self.0.source) = source;
     }
 
-    /// The pages that were healed since the start.
+    /// The number of pages repaired since startup.
     pub(crate) fn healed(&self) -> u64 {
         self.0.healed.load(Ordering::Relaxed)
     }
 
-    /// Whether a read has met new damage since the last call, healed or not.
+    /// Whether a read has found new damage since the last call, repaired or not.
     pub(in crate::db) fn take_new_damage(&self) -> bool {
         self.0.has_new_damage.load(Ordering::Relaxed)
             && self.0.has_new_damage.swap(false, Ordering::Relaxed)
@@ -74,7 +79,8 @@ impl fmt::Debug for Healer {
 }
 
 impl PageSums {
-    /// Puts the page `id` into `bytes`, and at `location`, where a read has found other bytes.
+    /// Repairs the page at `location`, which does not match `id`, and copies the correct content
+    /// into `bytes`.
     pub(super) fn heal(
         &self,
         location: PageLocation,
@@ -82,13 +88,15 @@ impl PageSums {
         bytes: &mut [u8],
     ) -> io::Result<()> {
         if self.is_unverified() {
-            // The checksum may be the wrong one, and healing would destroy a good page.
+            // The checksum itself may be wrong, in which case a repair would destroy an intact
+            // page.
             return Err(
                 PageCorruption::Page { page: id.page, file: self.database().to_owned() }.into()
             );
         }
         let (file, path) = self.file_of(location)?;
-        // Another thread may have healed it, or the first read went wrong on its way.
+        // Read again, because another thread may have repaired the page, or the error may have been
+        // transient.
         self.read(&file, location, bytes)?;
         if checksum::sum(bytes) == id.sum {
             return Ok(());
@@ -115,7 +123,7 @@ impl PageSums {
         Err(damage.into())
     }
 
-    /// The pages that could not be healed, and that their files still lack.
+    /// The pages that could not be repaired and are still damaged on disk.
     pub(in crate::db) fn unhealed(&self) -> Vec<PageId> {
         let mut open = os::lock(&self.0.corrupt_pages).unhealed.clone();
         let mut bytes = vec![0; self.page_bytes() as usize];
@@ -132,7 +140,7 @@ impl PageSums {
         open.into_values().map(|(id, _)| id).collect()
     }
 
-    /// Whether a page that could not be healed is in the WAL.
+    /// Whether a page that could not be repaired is in the WAL.
     pub(in crate::db) fn has_bad_frame(&self) -> bool {
         os::lock(&self.0.corrupt_pages)
             .unhealed
@@ -140,7 +148,8 @@ impl PageSums {
             .any(|location| matches!(location, PageLocation::Frame(_)))
     }
 
-    /// Takes a page that the operator or a backup has supplied. Returns whether it was wanted.
+    /// Offers a page from the operator or from a backup. Returns true if it matches an unrepaired
+    /// page, which it then replaces.
     pub(in crate::db) fn offer(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
         let id = PageId { page, sum: checksum::sum(bytes) };
         let is_unhealed =
@@ -154,6 +163,7 @@ impl PageSums {
         is_wanted
     }
 
+    /// Looks for an intact copy of a page, and returns it with a description of its origin.
     fn find(&self, id: PageId) -> Option<(Vec<u8>, String)> {
         let is_it = |bytes: &[u8]| {
             bytes.len() == self.page_bytes() as usize && checksum::sum(bytes) == id.sum
@@ -180,18 +190,20 @@ impl PageSums {
         found
     }
 
-    /// Writes a good page over a bad one. If that fails, the next read heals it again.
+    /// Overwrites a damaged page with an intact copy. If the write fails, the next read repairs the
+    /// page again.
     fn put(&self, location: PageLocation, id: PageId, good: &[u8], origin: &str) {
         debug_assert_eq!(good.len(), self.page_bytes() as usize, "healing writes exactly one page");
         let write = || -> io::Result<PathBuf> {
             let (file, path) = self.file_of(location)?;
-            // A checkpoint changes a page's checksum before it writes the page. So under this lock,
-            // the old page cannot overwrite a newer one.
+            // A checkpoint changes a page's checksum before it writes the page. Checking under this
+            // lock therefore ensures that the old page cannot overwrite a newer one.
             let known = self.known();
             if known.at(location)? == Some(id) {
                 let modified = file.metadata()?.modified()?;
                 file.write_all_at(good, self.offset(location))?;
-                // The mark has the old time. With another one, the next start reads the whole file.
+                // Keep the modification time that is in the checkpoint record. If it differed, the
+                // next start would read the whole file.
                 file.set_modified(modified).ok();
             }
             Ok(path)

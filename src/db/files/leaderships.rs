@@ -1,15 +1,18 @@
-//! Keeps the history of leaderships as a key in the JSON of [`Standing::membership`].
+//! Stores the history of leaderships as a key in the JSON of [`Standing::membership`]. A leadership
+//! is a term together with the random id that its leader chose, which lets Raft detect a term that
+//! was used twice.
 //!
-//! The mark then stores it and a snapshot carries it, so it outlives the log entries that it
-//! describes. Release 0.6.0 keeps the key without updating it, or drops it. In both cases
-//! [`History::parse`] notices, and the earlier leaderships count as unknown.
+//! `Standing` is the database's applied state. The checkpoint record (`Mark`) persists it and a
+//! snapshot carries it, so the history outlives the log entries that it describes. Release 0.6.0
+//! either keeps the key without updating it, or drops it. In both cases [`History::parse`] detects
+//! this, and the earlier leaderships count as unknown.
 
 use std::ops::Range;
 
 use super::mark::Standing;
 use crate::raft::{EntryId, History, LeadershipId};
 
-/// No JSON string can hold this, because its quotes would be escaped.
+/// This text cannot occur inside a JSON string, where its quotes would be escaped.
 const KEY: &str = ",\"leaderships\":\"";
 
 impl Standing {
@@ -39,7 +42,8 @@ impl Standing {
         }
     }
 
-    /// Leaves out a history that `base` has too, because `mark.spare` gets a mark for each commit.
+    /// Omits the history if it equals that of `base`, to save space in `mark.spare`, to which a
+    /// checkpoint record is appended for each commit.
     pub(super) fn shorten_history(&mut self, base: &Self) {
         if self.history_text() == base.history_text() {
             self.set_history_text(None);
@@ -53,8 +57,9 @@ impl Standing {
         }
     }
 
-    /// The bytes of the key and its value, or else the place for them. They come directly before
-    /// the cluster state, which must stay last. `None` if there is no membership yet.
+    /// The byte range of the key and its value, or an empty range at which to insert them. They
+    /// come directly before the cluster state, which must stay last. `None` if there is no
+    /// membership yet.
     fn history_field(&self) -> Option<Range<usize>> {
         let members = self.without_cluster_state()?;
         Some(members.find(KEY).unwrap_or(members.len())..members.len())

@@ -1,25 +1,28 @@
-//! The lineage of a database: which earlier states it descends from.
+//! The lineage of a database: which earlier states it descends from. Restores and the retention of
+//! backups use it to decide whether one state contains all writes of another.
 //!
-//! Terms and indexes repeat after a data directory is put back from an image. But that always
-//! begins a term, and the first change of a term has a random seed. The changes of one term are a
-//! *term range*, and that seed is its id. A load adds the *ancestors* that its file was made from.
+//! Terms and indexes cannot decide that alone, because they repeat after a data directory is
+//! restored from a disk image. However, such a restore always begins a new term, and the first
+//! change of each term has a random seed. The changes of one term form a *term range*, whose id is
+//! that seed. A load (replacing the database with a file) adds the *ancestors* that its file was
+//! made from.
 //!
-//! The text of a lineage is a list of words with commas between them:
+//! The text form of a lineage is a comma-separated list of words:
 //!
 //! | word | meaning |
 //! |---|---|
 //! | `born` | the lineage has been kept since the cluster's first change |
 //! | `TERM:ID:LAST` | a term range of this cluster, with its last index |
-//! | `CLUSTER:TERM:ID:LAST` | a term range that a load has brought in |
-//! | `alive-CLUSTER:0:0:TIME` | the last sign of life of that cluster which a restore knew |
-//! | `from-CLUSTER:TERM:ID:ENTRY` | the last load has brought that cluster's state after this entry |
-//! | `end-TIMELINE:0:0:DIGEST` | a claim covers that whole log, while its files have this digest |
-//! | `chosen-TIMELINE:0:0:0` | the start that made the load was given this name |
-//! | `loaded-INDEX` | all changes were loads; the last, this entry, loaded the first ancestor |
-//! | `NAME:TIME` | a file was loaded then; NAME is its cluster, or the start of its SHA-256 |
+//! | `CLUSTER:TERM:ID:LAST` | a term range that was inherited through a load |
+//! | `alive-CLUSTER:0:0:TIME` | the last time at which a restore knew that cluster to be running |
+//! | `from-CLUSTER:TERM:ID:ENTRY` | the last load installed that cluster's state as of this entry |
+//! | `end-TIMELINE:0:0:DIGEST` | a restore covers that whole archive while it has this digest |
+//! | `chosen-TIMELINE:0:0:0` | the restore at startup was told to use this timeline |
+//! | `loaded-INDEX` | all changes were loads; the last, at INDEX, loaded the first ancestor |
+//! | `NAME:TIME` | a file was loaded at TIME; NAME is its cluster, or a prefix of its SHA-256 |
 //!
-//! The text is a key in the JSON of [`Standing::membership`]. Every release stores that string and
-//! sends it along with a database, and ignores a key that it does not know.
+//! The text is stored as a key in the JSON of [`Standing::membership`]. Every release stores that
+//! string, sends it along with a database, and ignores keys that it does not know.
 
 use std::fmt;
 
@@ -30,34 +33,40 @@ use crate::command::Stamp;
 use crate::raft::EntryId;
 use crate::util::injected_bug::{InjectedBug, planted};
 
-/// More than half a year of daily restarts. A term range takes about 18 bytes in each mark, and in
-/// each backup's record in a catalogue.
+/// Enough for more than half a year of daily restarts. A term range needs about 18 bytes in each
+/// checkpoint record (`Mark`), and in each backup's record in a target's catalogue.
 const TERM_RANGES_MAX: usize = 200;
 
-/// Their text fits the extended attribute of a file. Older ones are found through the newer ones.
+/// The text of this many ancestors fits in an extended attribute of a file. Older ancestors can be
+/// found through the newer ones.
 const ANCESTORS_MAX: usize = 80;
 
-/// The word has the form of a term range, so that release 0.4.0 keeps it.
+/// Prefix of an `Ancestor::Alive`. The word has the form of a term range, so that release 0.4.0
+/// preserves it.
 const ALIVE: &str = "alive-";
 
-/// Marks a *source*: a term range that was loaded up to an entry, and not merely given up. The word
-/// has the form of any other term range, so that release 0.4.0 keeps it.
+/// Prefix of a *source*: a term range whose writes up to an entry were actually loaded, and not
+/// merely superseded. The word has the form of any other term range, so that release 0.4.0
+/// preserves it.
 const SOURCE: &str = "from-";
 
-/// These two mark *notes*, which say how a restore was made. A later restore does not inherit them.
+/// This and `CHOICE` are the prefixes of *notes*, which record how a restore was made. A later
+/// restore does not inherit them.
 const LOG_END: &str = "end-";
 const CHOICE: &str = "chosen-";
 
-/// Takes the place of the time in a word that names a cluster from which an ancestor took over.
+/// Replaces the time in a `NAME:TIME` word to record that an ancestor took over from the cluster
+/// NAME (a manual failover).
 const TAKEOVER: i64 = i64::MAX;
 
-/// The sources that a restored database names. Each has named those before it.
+/// The maximum number of sources that a restored database lists. Each source has itself listed the
+/// earlier ones.
 pub(crate) const SOURCES_MAX: usize = 16;
 
-/// The header in which a backup comes with its lineage.
+/// The HTTP header that carries the lineage of a backup.
 pub(crate) const HEADER: &str = "X-QUORLITE-LINEAGE";
 
-/// With the sources, they fit the 4 KiB that nginx allows for the head of a response.
+/// This many term ranges plus the sources fit in the 4 KiB that nginx allows for response headers.
 const HEADER_TERM_RANGES_MAX: usize = 100;
 
 const LOADED: &str = "loaded-";
@@ -66,31 +75,34 @@ const KEY: &str = "{\"lineage\":\"";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lineage {
-    /// False if an older release has begun the cluster, and may have restored it from another.
+    /// False if the cluster was created by an older release, which may have restored it from
+    /// another cluster.
     pub(crate) is_kept_from_start: bool,
-    /// The oldest comes first. That of term 0 stands for the empty database.
+    /// Oldest first. The range of term 0 represents the empty database.
     pub(crate) term_ranges: Vec<TermRange>,
-    /// The newest comes first.
+    /// Newest first.
     pub(crate) ancestors: Vec<Ancestor>,
-    /// The entry of the last load, while the cluster has written nothing of its own.
+    /// The index of the last load, as long as the cluster has had no other writes.
     pub(crate) only_loaded: Option<u64>,
 }
 
+/// The changes made in one term, up to the entry with index `last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TermRange {
     pub(crate) term: u64,
-    /// 0 if it is not known.
+    /// The random id, or 0 if it is unknown.
     pub(crate) id: u32,
     pub(crate) last: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ancestor {
-    /// A term range of this cluster.
+    /// A term range of the named cluster. Sources and notes use this variant too, with a prefix on
+    /// the name.
     TermRange(String, TermRange),
     /// A file with this name was loaded at this time, in milliseconds since 1970.
     File(String, i64),
-    /// A restore knew that this cluster was alive at this time.
+    /// A restore knew that the named cluster was running at this time.
     Alive(String, u64),
 }
 
@@ -131,7 +143,7 @@ impl Ancestor {
         Some((name.strip_prefix(SOURCE)?, range))
     }
 
-    /// Whether it says all that `other` says.
+    /// Whether `self` implies `other`, so that `other` need not be stored.
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::TermRange(cluster, own), Self::TermRange(name, other)) => {
@@ -146,7 +158,7 @@ impl Ancestor {
 }
 
 impl Lineage {
-    /// Leaves out the words that it does not understand.
+    /// Parses the text form, ignoring words that it does not understand.
     pub(crate) fn parse(text: &str) -> Self {
         let mut lineage = Self::default();
         let term_range = |term: &str, id, last: &str| {
@@ -180,12 +192,13 @@ impl Lineage {
         lineage
     }
 
-    /// Parses the `ETag` of an answer to a mirror.
+    /// Parses the lineage in the `ETag` of a response to a mirror (a SQLite file that a client
+    /// keeps up to date).
     pub(crate) fn in_etag(etag: &str) -> Option<Self> {
         etag.split('"').nth(1).map(Self::parse)
     }
 
-    /// What a client needs to judge its copies: the newest term ranges and sources.
+    /// Keeps only what a client needs to evaluate its backups: the newest term ranges and sources.
     pub(crate) fn for_header(self) -> Self {
         let Self { mut term_ranges, mut ancestors, .. } = self;
         term_ranges.drain(..term_ranges.len().saturating_sub(HEADER_TERM_RANGES_MAX));
@@ -195,7 +208,7 @@ impl Lineage {
     }
 
     /// The lineage as it was when `changed` was the last change. It has no term ranges if an older
-    /// release has applied that entry.
+    /// release applied that entry.
     pub(crate) fn up_to(mut self, changed: EntryId) -> Self {
         self.only_loaded.take_if(|load| *load != changed.index);
         self.term_ranges.retain(|term_range| term_range.term <= changed.term);
@@ -206,14 +219,15 @@ impl Lineage {
         self
     }
 
-    /// The lineage in a [`Standing::membership`], and the rest of that.
+    /// Splits a [`Standing::membership`] into its lineage and the remaining JSON, without the
+    /// opening brace.
     pub(crate) fn split(membership: &str) -> (Self, &str) {
         let own = membership.strip_prefix(KEY).and_then(|rest| rest.split_once("\","));
         let (text, rest) = own.unwrap_or(("", membership.strip_prefix('{').unwrap_or_default()));
         (Self::parse(text), rest)
     }
 
-    /// Notes that the change `id` follows the change `before`.
+    /// Records that the change `id` follows the change `before`.
     pub(crate) fn change(&mut self, before: EntryId, id: EntryId, seed: u64) {
         if id.term == before.term {
             return;
@@ -230,7 +244,7 @@ impl Lineage {
         self.term_ranges.drain(..self.term_ranges.len().saturating_sub(TERM_RANGES_MAX));
     }
 
-    /// Puts `ancestors` before those that it has. Each stands once.
+    /// Prepends `ancestors` to the existing ones, without duplicates.
     pub(crate) fn add_ancestors(&mut self, ancestors: Vec<Ancestor>) {
         let is_own = |it: &TermRange| self.term_ranges.iter().any(|own| own.has(it));
         let mut all: Vec<Ancestor> = Vec::new();
@@ -245,7 +259,7 @@ impl Lineage {
         self.ancestors = all;
     }
 
-    /// Puts `notes` behind the first ancestor, which names what is loaded.
+    /// Inserts `notes` after the first ancestor, which identifies the loaded state.
     pub(crate) fn add_notes(&mut self, notes: impl IntoIterator<Item = Ancestor>) {
         if let Some(loaded) = self.ancestors.first().cloned() {
             self.add_ancestors([loaded].into_iter().chain(notes).collect());
@@ -256,7 +270,8 @@ impl Lineage {
         self.ancestors.iter().filter(|it| it.as_source().is_some()).cloned()
     }
 
-    /// A source lets backups go, so it must not outlive the rows that it stands for.
+    /// Removes all sources. A source permits the deletion of backups, so it must not outlive the
+    /// rows that it represents.
     pub(crate) fn drop_sources(&mut self) {
         self.ancestors.retain(|it| it.as_source().is_none());
     }
@@ -267,7 +282,7 @@ impl Lineage {
 }
 
 impl TermRange {
-    /// Whether it has all changes of `other`, as far as their ids tell.
+    /// Whether this range contains all changes of `other`. An unknown id matches any id.
     pub(crate) fn has(&self, other: &Self) -> bool {
         let is_same = self.id == other.id || self.id == 0 || other.id == 0;
         self.term == other.term && is_same && other.last <= self.last
@@ -290,7 +305,8 @@ impl Standing {
         }
     }
 
-    /// Takes the body of a membership entry.
+    /// Replaces the members with the body of a membership entry, and keeps the lineage, the
+    /// leaderships and the cluster state.
     pub(crate) fn set_membership(&mut self, membership: &str) {
         let (state, history) = (self.cluster_state(), self.history_text().map(str::to_owned));
         self.edit_lineage(Some(membership), |_| ());
@@ -309,13 +325,13 @@ impl Standing {
         (self.changed, self.changed_seed) = (id, seed);
     }
 
-    /// The position after an entry that changes data.
+    /// The applied state after an entry that changes data.
     pub(crate) fn after_change(mut self, id: EntryId, stamp: Stamp) -> Self {
         self.note_change(id, stamp.seed);
         Self { applied: id, clock: stamp.unix_milliseconds, ..self }
     }
 
-    /// The position after the load of a file that descends from `origin`.
+    /// The applied state after the load of a file whose lineage is `origin`.
     pub(crate) fn after_load(self, id: EntryId, stamp: Stamp, origin: &str) -> Self {
         let has_written = self.changed.index > 0 && self.lineage().only_loaded.is_none();
         let mut after = self.after_change(id, stamp);
@@ -336,7 +352,8 @@ impl Standing {
         self.edit_lineage(None, |lineage| {
             *lineage = std::mem::take(lineage).up_to(changed);
             lineage.drop_sources();
-            // They come last, so that frequent loads do not push out what a restore has said.
+            // File ancestors come last, so that frequent loads do not evict what a restore has
+            // recorded.
             lineage.ancestors.extend(files);
             lineage.add_ancestors(term_ranges);
         });

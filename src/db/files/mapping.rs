@@ -1,6 +1,8 @@
-//! Memory for many pages, straight from the kernel.
+//! An anonymous memory mapping that holds many database pages, for the in-memory page caches.
 //!
-//! Pages from malloc would lie between small blocks, which makes all of them slow to allocate.
+//! Pages from malloc would be interleaved with small allocations, which makes allocating both slow.
+//! A mapping comes directly from the kernel, uses memory only where it is touched, and can use huge
+//! pages. As it fills, a background thread prefaults the next huge pages.
 
 #![allow(unsafe_code, reason = "the standard library cannot map memory")]
 
@@ -12,23 +14,25 @@ use rustix::mm::{self, Advice, MapFlags, ProtFlags};
 
 use crate::os;
 
-/// SQLite may read a few bytes beyond a page that is malformed (os_unix.c, `unixFetch`).
+/// Padding after each page, because SQLite may read a few bytes past a malformed page (os_unix.c,
+/// `unixFetch`).
 pub(in crate::db) const PADDING_BYTES: usize = 64;
 
-/// The size of a huge page of memory. Those spare the processor's TLB.
+/// The size of a huge page of memory. Huge pages reduce TLB misses.
 const HUGE_BYTES: usize = 2 << 20;
 
-/// Preparing starts once this much of a mapping is in use, so a small cache takes no extra memory.
+/// Prefaulting starts once this much of a mapping is in use, so that a small cache uses no extra
+/// memory.
 const PREPARED_FROM_BYTES: usize = 16 << 20;
 
-/// How many huge pages ahead of its use a mapping is prepared. Busy writes fill one in about 20 ms.
+/// How many huge pages ahead to prefault. Under heavy writes, one is filled in about 20 ms.
 const PREPARED_AHEAD: usize = 2;
 
-/// The thread that prepares memory only makes a system call.
+/// The prefaulting thread only makes a system call, so it needs little stack.
 const STACK_BYTES: usize = 128 << 10;
 
-/// The queue of a thread that prepares huge pages: it makes the kernel allocate and clear them.
-/// A page that the thread misses is prepared at its first use.
+/// The queue of the thread that prefaults huge pages, by making the kernel allocate and clear them.
+/// A page that the thread misses is faulted in at its first use.
 static PREPARER: LazyLock<Sender<(Arc<Mapping>, usize)>> = LazyLock::new(|| {
     let (queue, queued) = bounded::<(Arc<Mapping>, usize)>(PREPARED_AHEAD);
     let work = move || {
@@ -40,21 +44,22 @@ static PREPARER: LazyLock<Sender<(Arc<Mapping>, usize)>> = LazyLock::new(|| {
     queue
 });
 
-/// Zeroed bytes that take memory once they are touched.
+/// Zeroed bytes that use physical memory only once they are touched.
 #[derive(Debug)]
 pub(in crate::db) struct Mapping {
     start: NonNull<u8>,
     bytes: usize,
 }
 
-// SAFETY: it gives out only raw pointers, whose users keep out of each other's way.
+// SAFETY: a shared mapping hands out only raw pointers for writing, and their users synchronise
+// access.
 unsafe impl Send for Mapping {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Huge pages begin well behind the first `sparse` bytes, so that little use takes little
-    /// memory.
+    /// Maps `bytes` bytes, or returns `None` if `mmap` fails. Huge pages begin well after the first
+    /// `sparse` bytes, so that a lightly used mapping needs little memory.
     pub(in crate::db) fn new(bytes: usize, sparse: usize) -> Option<Self> {
         let access = ProtFlags::READ | ProtFlags::WRITE;
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
@@ -69,16 +74,17 @@ impl Mapping {
         Some(mapping)
     }
 
-    /// The address of `length` bytes. It is valid as long as the mapping.
+    /// Returns the address of `length` bytes at `offset`. It is valid for the lifetime of the
+    /// mapping.
     pub(in crate::db) fn at(&self, offset: usize, length: usize) -> *mut u8 {
         assert!(offset + length <= self.bytes, "a slot lies in its mapping");
         self.start.as_ptr().wrapping_add(offset)
     }
 
-    /// All bytes of a mapping whose users do not take addresses from [`Self::at`].
+    /// All bytes of the mapping. Only for a mapping whose users do not call [`Self::at`].
     pub(in crate::db) fn bytes(&self) -> &[u8] {
-        // SAFETY: the mapping is initialised. Whoever writes through a raw pointer must exclude
-        // this borrow.
+        // SAFETY: the mapping is initialised. Code that writes through a raw pointer must ensure
+        // that this borrow does not exist.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.bytes) }
     }
 
@@ -87,8 +93,8 @@ impl Mapping {
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.bytes) }
     }
 
-    /// Notes the first use of a slot, in a mapping that is filled from its start. The kernel needs
-    /// up to milliseconds to clear a huge page, so another thread asks for the next ones.
+    /// Reports the first use of a slot, in a mapping that is filled from its start. Clearing a huge
+    /// page can take the kernel milliseconds, so another thread prefaults the next ones.
     pub(in crate::db) fn note_grown(self: &Arc<Self>, offset: usize, slot_bytes: usize) {
         if offset >= PREPARED_FROM_BYTES && offset % HUGE_BYTES < slot_bytes {
             let ahead = (offset / HUGE_BYTES + PREPARED_AHEAD) * HUGE_BYTES;
@@ -101,10 +107,10 @@ impl Mapping {
         unsafe { self.advise(from, HUGE_BYTES, Advice::LinuxPopulateWrite) };
     }
 
-    /// Gives the memory behind `offset` back to the kernel.
+    /// Returns the memory after `offset` to the kernel.
     ///
     /// # Safety
-    /// Nobody may use those bytes.
+    /// Those bytes must not be in use.
     pub(in crate::db) unsafe fn release_from(&self, offset: usize) {
         // SAFETY: the caller guarantees it.
         unsafe { self.advise(offset, self.bytes, Advice::LinuxDontNeed) };
@@ -115,7 +121,8 @@ impl Mapping {
     unsafe fn advise(&self, from: usize, length_max: usize, advice: Advice) {
         let from = from.next_multiple_of(HUGE_BYTES);
         if let Some(length) = self.bytes.checked_sub(from).map(|left| left.min(length_max)) {
-            // SAFETY: the range is in the mapping. A kernel that lacks the advice refuses.
+            // SAFETY: the range is inside the mapping. A kernel that does not support the advice
+            // returns an error.
             unsafe { mm::madvise(self.at(from, length).cast(), length, advice).ok() };
         }
     }
@@ -123,7 +130,7 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: this is the whole mapping, and nobody holds it any more.
+        // SAFETY: this is the whole mapping, and no references to it remain.
         unsafe { mm::munmap(self.start.as_ptr().cast(), self.bytes).ok() };
     }
 }

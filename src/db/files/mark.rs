@@ -1,11 +1,13 @@
-//! The mark: a small file that records which log entry the database files correspond to.
+//! The checkpoint record (`Mark`): the small file `db/mark`, which states which log entry the
+//! database files correspond to. Each checkpoint rewrites it, and crash recovery starts from it.
 //!
-//! It is the only record of the current database file, the last entry applied to it, and whether
-//! its WAL is needed. If it and `mark.spare` are damaged or missing, recovery fails rather
-//! than guess. This module must not open a database.
+//! It is the only record of which database file is current, the last entry applied to that file,
+//! and whether its WAL is needed. If both it and its second copy, `mark.spare`, are damaged or
+//! missing, recovery fails rather than guess. This module must not open a database.
 //!
-//! The file holds one line of JSON and a checksum line. It is always replaced atomically. Older
-//! releases neither read nor write the field `seal`.
+//! The file holds one line of JSON and a checksum line, and is always replaced atomically. The
+//! field `seal` holds the checksum of the whole database. Older releases neither read nor write
+//! that field.
 //!
 //! ```text
 //! {"version":1,"database":"database-1.sqlite",...,"state":{"whole":{...}}}
@@ -25,7 +27,7 @@ use crate::os::fs;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
-/// The mark's file name.
+/// The file name of the checkpoint record.
 pub const NAME: &str = "mark";
 
 /// Prefix and suffix of a database file name. An increasing number goes between them.
@@ -35,13 +37,14 @@ pub(super) const NAME_AFTER: &str = ".sqlite";
 /// Version of the file format.
 const VERSION: u64 = 1;
 
-/// The version of a mark with a cluster state, which release 0.4.0 would drop.
+/// The version of a record that contains a cluster state (users, settings and locks), which release
+/// 0.4.0 would otherwise drop.
 const VERSION_WITH_STATE: u64 = 2;
 
-/// Makes that release refuse a snapshot with a cluster state.
+/// Makes release 0.4.0 reject a snapshot that contains a cluster state.
 const PREFIX_WITH_STATE: &[u8] = b"version 2 ";
 
-/// Maximum size of a mark. A membership of a thousand nodes needs a tenth of this.
+/// Maximum size of the file. A membership of a thousand nodes needs a tenth of this.
 const BYTES_MAX: u64 = 4 << 20;
 
 /// Replicated settings that SQLite does not store in its file.
@@ -51,7 +54,8 @@ pub struct Settings {
     pub foreign_keys: bool,
 }
 
-/// A database's position in the log, and the replicated metadata at that position.
+/// The applied state: a database's position in the log, and the replicated metadata at that
+/// position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// The last entry applied.
@@ -60,21 +64,22 @@ pub struct Standing {
     /// The last entry that changed data; never after `applied`.
     #[serde(with = "StoredEntryId")]
     pub changed: EntryId,
-    /// The seed of `changed`. Unlike terms and indexes, seeds do not repeat after a data directory
-    /// is restored from a copy. 0 if the mark has no such field.
+    /// The random seed of `changed`. Unlike terms and indexes, seeds do not repeat after a data
+    /// directory is restored from a copy. 0 if the stored record has no such field.
     #[serde(default)]
     pub changed_seed: u64,
     /// The last applied timestamp, in Unix milliseconds. It is the lower bound for new stamps.
     pub clock: i64,
-    /// The membership as of `applied`, as a JSON object. Further keys hold the lineage, the
-    /// leaderships and the cluster state, which has secrets.
+    /// The membership as of `applied`, as a JSON object. Additional keys hold the lineage (the
+    /// states that the database descends from), the leadership history, and the cluster state,
+    /// which contains secrets.
     pub membership: String,
     /// The settings as of `applied`.
     pub settings: Settings,
     /// The running checksum of replicated page changes. `None` while the log holds SQL.
     pub chain: Option<u64>,
-    /// Set when the database came from a leader. If the local log lacks `applied`, it must restart
-    /// after that entry. Cleared once the log has reached it.
+    /// Set when the database came from a leader. If the local log does not contain `applied`, the
+    /// log must restart after that entry. Cleared once the log has reached that entry.
     #[serde(default)]
     pub begins_log: bool,
 }
@@ -104,10 +109,10 @@ pub struct Stamp {
     pub modified: i128,
 }
 
-/// The content of the mark file.
+/// The checkpoint record, as stored in the file `mark`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Name of the database file, in the mark's folder.
+    /// Name of the database file, in the same directory as the record.
     pub database: String,
     /// Name of the database file before the last replacement, if it is kept.
     pub undo: Option<String>,
@@ -118,13 +123,13 @@ pub struct Mark {
     pub state: State,
 }
 
-/// Why the mark could not be read.
+/// Why the checkpoint record could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum MarkError {
     /// An I/O or permission error.
     #[error("cannot read {0}")]
     Read(io::Error),
-    /// The file is not there.
+    /// The file does not exist.
     #[error("the mark is missing")]
     Missing,
     /// The file is corrupt, for the given reason.
@@ -138,7 +143,7 @@ impl Standing {
         self.chain.is_none()
     }
 
-    /// Serializes the standing, to send with a database copy to another node.
+    /// Serialises the applied state, to send with a copy of the database to another node.
     pub fn encode(&self) -> Vec<u8> {
         let mut value = json!(self);
         // The receiver decides this for its own log.
@@ -168,7 +173,7 @@ impl Stamp {
 }
 
 impl Mark {
-    /// Reads the mark of a folder, or else its spare copy.
+    /// Reads the checkpoint record in `dir`, falling back to its spare copy.
     pub fn read(folder: &Path) -> Result<Self, MarkError> {
         Self::read_with_checksum(folder).map(|(mark, _)| mark)
     }
@@ -185,7 +190,8 @@ impl Mark {
             Err(error) => error,
         };
         let copy = spare_mark::texts(folder).next().and_then(|text| Self::from_text(&text).ok());
-        // After a crash between the two writes, the copy names the database before a load.
+        // If a load crashed between writing the record and its spare copy, the copy still names the
+        // database from before the load, and must not be used.
         let has_successor = |mark: &Self| fs::is_present(&folder.join(next_name(&mark.database)));
         copy.filter(|(mark, _)| !has_successor(mark)).ok_or(error)
     }
@@ -205,7 +211,8 @@ impl Mark {
         fs::read(&path).map_err(|error| MarkError::Read(durable::at(&path, &error)))
     }
 
-    /// Atomically replaces a folder's mark. A crash or error leaves either the old or the new one.
+    /// Atomically replaces the checkpoint record in `dir`. A crash or error leaves either the old
+    /// or the new record.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
         self.write_with_checksum(folder, None)
     }
@@ -227,7 +234,7 @@ impl Mark {
     }
 
     pub(in crate::db) fn to_text(&self, checksum: Option<DatabaseChecksum>) -> String {
-        // `json!` sorts the keys, as every release has written them.
+        // `json!` sorts the keys, which is the order that every release has written.
         let mut value = json!(self);
         value["version"] =
             json!(if self.standing.has_cluster_state() { VERSION_WITH_STATE } else { VERSION });
@@ -264,7 +271,8 @@ impl Mark {
     }
 }
 
-/// Why a text is not a mark. `Newer` asks for an upgrade, and the others mean damage.
+/// Why a text is not a valid checkpoint record. `Newer` calls for an upgrade, and the other
+/// variants mean damage.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::db) enum BadMark {
     #[error("version {0} needs a newer Quorlite")]
@@ -309,7 +317,7 @@ pub(super) fn number_in(name: &str) -> Option<u64> {
     name.strip_prefix(NAME_BEFORE)?.strip_suffix(NAME_AFTER)?.parse().ok()
 }
 
-/// Accepts only a plain file name, so the mark cannot point outside its folder.
+/// Accepts only a plain file name, so that the record cannot point outside its directory.
 fn is_file_name(name: &str) -> bool {
     !name.is_empty() && !name.contains('/') && name != ".."
 }

@@ -1,4 +1,26 @@
-//! The files of the database: mark, WAL, page checksums, healing, checkpoints and recovery.
+//! The files in a node's `db` directory, and the code that keeps them consistent across crashes and
+//! disk faults.
+//!
+//! The database file is the Raft snapshot. The checkpoint record (`Mark`, in the file `mark`)
+//! states which log entry the database file and its WAL correspond to. After a crash, recovery
+//! returns the files to exactly that entry, and the later entries are applied again. Every page has
+//! a checksum, and the record has one checksum over all of those.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `mark`, `spare_mark` | the checkpoint record, and its second copy |
+//! | `cluster_state`, `leaderships`, `lineage` | metadata that is stored in the record |
+//! | `checkpoint` | copies the WAL into the main file and advances the record |
+//! | `recovery`, `wal_state` | restore a known state at startup |
+//! | `replace`, `undo_checksum` | switch to another database file, and protect the old one |
+//! | `checksum`, `page_sums`, `sums_table`, `verify` | page and database checksums |
+//! | `healing` | repairs a page that fails its checksum |
+//! | `partial` | overwrites a damaged database in place with a peer's database |
+//! | `remains` | a copy of a damaged database for rescue and rebuild |
+//! | `resident`, `mapping` | keep verified pages in memory |
+//! | `header`, `wal`, `wal_index` | SQLite's file formats |
+//! | `alone`, `owner`, `stopped` | empty marker files that store a fact in their name |
+//! | `verdict` | decides whether a backup or other copy may be overwritten |
 
 pub(crate) mod alone;
 pub mod checkpoint;

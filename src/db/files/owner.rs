@@ -1,7 +1,9 @@
-//! The empty file `member-INCARNATION` says whose database this is.
+//! The empty marker file `member-INCARNATION` records which cluster member this database belongs
+//! to. An incarnation is the unique id of a member's data directory.
 //!
-//! The name holds the fact, because it must outlast the identity and the mark. An address does not
-//! name a member: it may have changed, or have been another member's.
+//! The id is stored in the file name, so that it survives the loss of the identity file and the
+//! checkpoint record (`Mark`). A network address cannot identify a member, because it may have
+//! changed or may have belonged to another member.
 
 use std::path::Path;
 
@@ -10,7 +12,8 @@ use crate::storage::durable;
 
 const PREFIX: &str = "member-";
 
-/// Only warns of a failure, because a node must run on a full disk.
+/// Creates the marker, or renames an existing one. A failure is only logged, because a node must
+/// keep running on a full disk.
 pub(crate) fn write(folder: &Path, incarnation: &str) {
     let path = |incarnation: &str| folder.join(format!("{PREFIX}{incarnation}"));
     let (new, found) = (path(incarnation), incarnations(folder));
@@ -23,7 +26,8 @@ pub(crate) fn write(folder: &Path, incarnation: &str) {
     written.unwrap_or_else(|error| log::warn!("{} cannot be created: {error}", new.display()));
 }
 
-/// Returns `None` if there are several, as after another member's files were copied here.
+/// Returns the incarnation. `None` if there is no marker, or if there are several, for example
+/// after another member's files were copied here.
 pub(crate) fn read(folder: &Path) -> Option<String> {
     <[String; 1]>::try_from(incarnations(folder)).ok().map(|[only]| only)
 }

@@ -1,7 +1,9 @@
-//! The checksum of each page in the main file and in the WAL. SQLite checks neither when it reads.
+//! Tracks the expected checksum of each page in the main file and in the WAL, because SQLite
+//! verifies neither when it reads.
 //!
-//! A checksum is taken from the bytes that SQLite writes, and never again from the disk. Every read
-//! of either file is compared with it. A page that fails goes to `healing`.
+//! A checksum is computed from the bytes that SQLite writes, and is never recomputed from the disk.
+//! Every read of either file is verified against it. A page that fails is passed to
+//! `db::files::healing` for repair.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,7 +36,8 @@ pub(in crate::db) struct PageSums(pub(super) Arc<SharedSums>);
 pub(super) struct SharedSums {
     pub(super) database: PathBuf,
     page_bytes: u32,
-    /// Whether they contradict the mark. The file then has damage in an unknown page.
+    /// Whether the checksums contradict the database checksum in the checkpoint record (`Mark`). If
+    /// so, the file is damaged in an unknown page.
     is_unverified: bool,
     known: RwLock<ExpectedSums>,
     resident: ResidentPages,
@@ -48,12 +51,12 @@ pub(super) struct ExpectedSums {
     pub(super) wal: WalSums,
 }
 
-/// The frames that were written since the WAL started over.
+/// The frames written since the WAL was last restarted.
 #[derive(Debug, Default)]
 pub(super) struct WalSums {
     pub(super) salts: [u8; 8],
     pub(super) frames: Vec<PageId>,
-    /// The last version of page 1 among them.
+    /// The content of the newest version of page 1 in these frames.
     pub(super) first: Vec<u8>,
 }
 
@@ -96,24 +99,24 @@ impl PageSums {
         &self.0.resident
     }
 
-    /// The page that belongs at a location. A frame that this node has not written has none.
+    /// The page that is expected at `location`. `None` for a frame that this node has not written.
     pub(in crate::db) fn at(&self, location: PageLocation) -> io::Result<Option<PageId>> {
         self.known().at(location)
     }
 
-    /// Like `at`, for a frame of the WAL with these salts. That has none once it has started over.
+    /// Like `at`, for a frame of the WAL with these salts. `None` once that WAL has been restarted.
     pub(in crate::db) fn in_wal(&self, salts: [u8; 8], frame: u32) -> Option<PageId> {
         let wal = &self.known().wal;
         if wal.salts == salts { wal.frames.get(frame as usize).copied() } else { None }
     }
 
-    /// The length of the WAL as far as its frames have checksums.
+    /// The length in bytes of the part of the WAL whose frames have checksums.
     pub(in crate::db) fn wal_bytes(&self) -> u64 {
         let frames = u32::try_from(self.known().wal.frames.len()).unwrap_or(u32::MAX);
         wal::frame_offset(self.page_bytes(), frames)
     }
 
-    /// The locations that hold this version of a page, or should.
+    /// The locations at which this version of a page is expected.
     pub(in crate::db) fn locations_of(&self, id: PageId) -> Vec<PageLocation> {
         let known = self.known();
         let frames = (0..).zip(&known.wal.frames).filter(|(_, other)| **other == id);
@@ -132,7 +135,8 @@ impl PageSums {
         }
     }
 
-    /// Reads a page without a check. A bad sector reads as zeros, so that the page is healed.
+    /// Reads a page without verifying it. A bad sector reads as zeros, so that the page fails its
+    /// checksum and is repaired.
     pub(in crate::db) fn read(
         &self,
         file: &File,
@@ -142,13 +146,14 @@ impl PageSums {
         checksum::read_or_zero(file, self.offset(location), into)
     }
 
-    /// Makes sure that `bytes`, which were read at `location`, are the page that belongs there.
+    /// Verifies `bytes`, which were read at `location`, and repairs them if they are not the
+    /// expected page.
     pub(in crate::db) fn check(&self, location: PageLocation, bytes: &mut [u8]) -> io::Result<()> {
         let unknown = || io::Error::other("another program has written to the WAL");
         self.check_as(location, self.at(location)?.ok_or_else(unknown)?, bytes)
     }
 
-    /// Like `check`, for a caller that has asked what belongs there.
+    /// Like `check`, for a caller that has already looked up the expected page `id`.
     pub(in crate::db) fn check_as(
         &self,
         location: PageLocation,
@@ -193,12 +198,12 @@ impl PageSums {
         }
     }
 
-    /// Records that the WAL is about to start over.
+    /// Records that the WAL is about to be restarted.
     pub(in crate::db) fn note_new_wal(&self, salts: [u8; 8]) {
         self.known_mut().wal = WalSums { salts, ..WalSums::default() };
     }
 
-    /// Records that the main file holds all of `copied`, whoever has written them.
+    /// Records that the main file now holds all pages in `copied`, regardless of who wrote them.
     pub(super) fn note_checkpointed(&self, copied: &FrameSummary) -> io::Result<()> {
         for &(page, sum) in &copied.pages {
             self.resident().note_written(PageId { page, sum }, None);

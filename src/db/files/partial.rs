@@ -1,8 +1,10 @@
-//! Turns what is left of a database into a copy of another one, without room for both.
+//! Overwrites what is left of a damaged database with a peer's database, in place, so that the disk
+//! needs no space for both. This is the file side of a refill, which runs before the node starts
+//! and transfers only the blocks that differ.
 //!
-//! The file first leaves the database's folder, so no mark ever names a mix of two states. After a
-//! crash the node has either no mark, or that of `recovery::quarantine`. The next attempt goes on
-//! with the same file.
+//! The file is first moved out of the database directory, so that the checkpoint record (`Mark`)
+//! never names a mix of two states. After a crash, the node has either no record or the one that
+//! `recovery::quarantine` wrote. The next attempt continues with the same file.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -16,12 +18,12 @@ use super::{spare_mark, sums_table, wal};
 use crate::os::fs::{self, File};
 use crate::storage::durable;
 
-/// The folder in the data directory for a database that cannot be used.
+/// The subdirectory of the data directory to which an unusable database is moved.
 pub(crate) const ASIDE: &str = "damaged-database";
 
 const NAME: &str = "partial";
 
-/// What a device fails to read at a time, and so what is compared and written.
+/// The unit in which a device fails to read, and therefore the unit that is compared and written.
 const BLOCK_BYTES: usize = 4096;
 
 /// The database files of a data directory, in whatever state.
@@ -35,7 +37,8 @@ impl OldDatabase {
         Self { folder: directory.join("db"), aside: directory.join(ASIDE) }
     }
 
-    /// Whether the disk has lost the mark and its copy. One of a later release is not lost.
+    /// Whether both the checkpoint record and its spare copy are lost. A record that a newer
+    /// release wrote does not count as lost.
     pub(crate) fn has_lost_mark(&self) -> bool {
         let is_newer = |text: &[u8]| matches!(Mark::from_text(text), Err(BadMark::Newer(_)));
         let is_lost = || match durable::read(&self.folder.join(mark::NAME)) {
@@ -53,12 +56,12 @@ impl OldDatabase {
         fs::is_folder(&self.folder) && self.base() == Some(self.aside.join(NAME))
     }
 
-    /// The disk space that [`Self::give_up`] would use again.
+    /// The disk space that [`Self::give_up`] would reuse.
     pub(crate) fn bytes(&self) -> u64 {
         self.base().map_or(0, |path| length_of(&path) + length_of(&wal::path_of(&path)))
     }
 
-    /// Opens the database to be overwritten. There is no way back.
+    /// Moves the database aside and opens it to be overwritten. This cannot be undone.
     pub(crate) fn give_up(self) -> io::Result<PartialDatabase> {
         let (path, has_mark) = (self.aside.join(NAME), Mark::read(&self.folder).is_ok());
         let mut base = self.base();
@@ -69,7 +72,8 @@ impl OldDatabase {
             }
             base = current.file_name().map(|name| self.aside.join(name));
         } else if !has_mark {
-            // An outdated copy of the mark would count again once the database has moved.
+            // An outdated spare copy of the record would become valid again once the database has
+            // moved.
             durable::remove(&self.folder.join(spare_mark::NAME))?;
         }
         if let Some(base) = base {
@@ -105,20 +109,20 @@ impl OldDatabase {
     }
 }
 
-/// A file that equals the other database up to an offset.
+/// A file that equals the peer's database up to `offset`.
 pub(crate) struct PartialDatabase {
     old_database: OldDatabase,
     file: File,
     offset: u64,
     pages: u32,
     page_bytes: usize,
-    /// Of the bytes that were checked on arrival, and not of what the disk has made of them.
+    /// Computed from the bytes that were verified on arrival, and not read back from the disk.
     checksum: DatabaseChecksum,
 }
 
 impl PartialDatabase {
-    /// Replaces the next `bytes`, which are whole pages, with what `new_of` makes of the old ones.
-    /// It writes only the blocks that differ or cannot be read.
+    /// Replaces the next `bytes` bytes, which must be whole pages, with the result of calling
+    /// `new_of` on their old content. Only blocks that differ or cannot be read are written.
     pub(crate) fn patch_next(
         &mut self,
         bytes: usize,
@@ -157,7 +161,8 @@ impl PartialDatabase {
         Ok(())
     }
 
-    /// Makes the patched part the database. The next recovery removes the other files.
+    /// Installs the patched part of the file as the database. The next recovery removes the other
+    /// files.
     pub(crate) fn finish(self, standing: Standing) -> io::Result<()> {
         let OldDatabase { folder, aside } = &self.old_database;
         self.file.set_len(self.offset)?;

@@ -1,8 +1,10 @@
-//! Crash recovery: restores the database files to exactly the entry that the mark names.
+//! Crash recovery: at startup, restores the database files to exactly the log entry that the
+//! checkpoint record (`Mark`) names. The later entries can then be applied from the log exactly
+//! once.
 //!
-//! `examine` compares the files with the mark, and removes no data. `finish` then removes the
-//! unmarked WAL frames and the leftovers of an interrupted replacement. Both run while SQLite does
-//! not have the database open, and both are idempotent.
+//! `examine` compares the files with the record, and removes no data. `finish` then removes the WAL
+//! frames that the record does not cover, and the leftovers of an interrupted replacement of the
+//! database. Both run while SQLite does not have the database open, and both are idempotent.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +22,7 @@ use crate::util::advice::advice;
 /// Size of a newly created database: one empty page.
 pub(super) const EMPTY_BYTES: u64 = 4096;
 
-/// Advice for the operator when no node can start from the database in `folder`.
+/// Advice for the operator when no node can start from the database in `dir`.
 pub(crate) fn remedy(folder: &Path) -> String {
     let directory = folder.parent().unwrap_or(folder).display();
     format!(
@@ -32,27 +34,27 @@ pub(crate) fn remedy(folder: &Path) -> String {
     )
 }
 
-/// Why a node cannot start from its database folder.
+/// Why a node cannot start from its database directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// An I/O or permission error. Fix it and restart.
     #[error("cannot recover the database: {0}")]
     Files(io::Error),
-    /// SQLite could not make the first, empty database.
+    /// SQLite could not create the initial, empty database.
     #[error("cannot make an empty database: {0}")]
     Create(rusqlite::Error),
-    /// The mark is missing or damaged, so the database's state is unknown.
+    /// The checkpoint record is missing or damaged, so the database's state is unknown.
     #[error(
         "cannot start from {folder}: {error}; without it nothing is known of the database: {}",
         remedy(.folder)
     )]
     Mark {
-        /// The folder it should be in.
+        /// The directory that should contain the record.
         folder: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         error: MarkError,
     },
-    /// The database files do not match the mark.
+    /// The database files do not match the checkpoint record.
     #[error(
         "{database} is not as this node left it: {how}; {}. To keep what another program has \
          written, use sqlite3's .backup and load the copy, which is unchecked and may lack the \
@@ -67,7 +69,8 @@ pub enum RecoveryError {
     },
 }
 
-/// Restores the database to the state in its mark, or creates an empty one on first start.
+/// Restores the database to the state in its checkpoint record, or creates an empty database on
+/// first start.
 ///
 /// # Errors
 /// All but [`RecoveryError::Files`] and [`RecoveryError::Create`] need an operator.
@@ -113,13 +116,14 @@ pub(crate) fn examine(folder: &Path) -> Result<Marked, RecoveryError> {
     let is_older = verify::is_of_older_release(folder);
     let mut marked = Marked::with_checksum(folder.to_owned(), mark, checksum);
     if is_older {
-        // Its checksums have just got the present format, and the next start expects a mark to fit.
+        // The page checksums have just been converted to the current format, so the next start will
+        // expect a checkpoint record that matches them.
         store_mark(&mut marked).map_err(RecoveryError::Files)?;
     }
     Ok(marked)
 }
 
-/// Makes the files hold exactly the state of `marked`. Whatever else they hold is lost.
+/// Makes the files hold exactly the state of `marked`. Any other data in them is discarded.
 pub(crate) fn finish(mut marked: Marked) -> Result<Marked, RecoveryError> {
     store_mark(&mut marked).and_then(|()| cut_wal(&marked)).map_err(RecoveryError::Files)?;
     sweep(marked.folder(), marked.mark())?;
@@ -143,13 +147,15 @@ fn store_mark(marked: &mut Marked) -> io::Result<()> {
     }
     let is_settled = is_marked && checksum.is_some() && spare_mark::texts(folder).eq([text]);
     if !is_settled && (checksum.is_some() || !marked.is_unproven()) {
-        // A node must start on a full disk, and the mark that was read is still right.
+        // Ignore a failure: a node must start on a full disk, and the record that was read is still
+        // correct.
         marked.replace(mark).ok();
     }
     Ok(())
 }
 
-/// It needs no sync, because the start after a crash repeats it.
+/// Removes the WAL frames that the record does not cover. No sync is needed, because the start
+/// after a crash repeats this.
 fn cut_wal(marked: &Marked) -> io::Result<()> {
     let database = marked.database();
     let path = wal::path_of(&database);
@@ -157,7 +163,7 @@ fn cut_wal(marked: &Marked) -> io::Result<()> {
         State::Draining { frames, .. } => {
             wal::cut(&path, &wal::header(&path)?.ok_or(io::ErrorKind::InvalidData)?, frames)?;
         }
-        // The other program would go on with the removed file.
+        // Another program has the WAL open, and would continue to use the file if it were removed.
         State::Whole(_) if wal_index::is_shared(&database) && fs::is_present(&path) => {
             wal::set_length(&path, 0)?;
         }
@@ -166,17 +172,18 @@ fn cut_wal(marked: &Marked) -> io::Result<()> {
     wal_index::reset(&database)
 }
 
-/// Whether [`quarantine`] can do its work, which it cannot in the directory of an older release.
+/// Whether [`quarantine`] is possible. It is not in a directory that an older release wrote.
 pub(crate) fn can_quarantine(folder: &Path) -> bool {
     matches!(Mark::read_with_checksum(folder), Ok((_, Some(_))))
         && fs::is_present(&folder.join(spare_mark::NAME))
 }
 
-/// Moves a database that cannot be opened to the folder `aside`, and leaves an empty file in its
-/// place. The mark keeps its position in the log and its database checksum. The empty file does not
-/// match that database checksum, so the node counts as damaged until it has the leader's database.
+/// Moves a database that cannot be opened to the directory `aside`, and leaves an empty database
+/// instead. The checkpoint record keeps its log position and its database checksum. Because the
+/// empty database does not match that checksum, the node counts as damaged until it has received
+/// the leader's database.
 ///
-/// Returns false, and changes nothing, for the directory of an older release.
+/// Returns false, and changes nothing, for a directory that an older release wrote.
 pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
     let (true, Ok((old, checksum))) = (can_quarantine(folder), Mark::read_with_checksum(folder))
     else {
@@ -202,7 +209,7 @@ pub fn next_name(current: &str) -> String {
     mark::next_name(current)
 }
 
-/// Removes temporary files and database files that the mark does not name.
+/// Removes temporary files, and database files that the checkpoint record does not name.
 pub fn sweep(folder: &Path, mark: &Mark) -> Result<(), RecoveryError> {
     for name in names_in(folder)? {
         let keeps = |database: &str, endings: &[&str]| {
@@ -248,8 +255,8 @@ fn make_empty(path: &Path) -> rusqlite::Result<()> {
     connection.close().map_err(|(_, error)| error)
 }
 
-/// Whether the folder holds at most the leftovers of an interrupted first start, and therefore no
-/// acknowledged data.
+/// Whether the directory holds at most the leftovers of an interrupted first start, and therefore
+/// no acknowledged data.
 fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
     let first = next_name("");
     for name in names_in(folder)? {
@@ -283,7 +290,8 @@ fn check_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), Recove
     Ok(())
 }
 
-/// Gives back its length to a file whose end the disk has lost. The pages are healed like others.
+/// Restores the length of a file whose end the disk has lost. The missing pages then fail their
+/// checksums and are repaired like any others.
 fn lengthen(database: &Path, bytes: u64) -> io::Result<()> {
     let lengthen = |file: fs::File| {
         let modified = file.metadata()?.modified()?;
@@ -293,17 +301,18 @@ fn lengthen(database: &Path, bytes: u64) -> io::Result<()> {
     file.and_then(lengthen).map_err(|error| durable::at(database, &error))
 }
 
-/// Reads a main file that is not as the mark says, and returns the state whose content it has.
+/// Reads a main file that does not match the checkpoint record, and identifies the state that it
+/// contains by its checksum.
 ///
-/// That is the mark's own after the directory was copied. It is a later one after another program
-/// has copied the WAL into the file. There is none if that program has also written.
+/// This is the record's own state if the directory was merely copied, or a later state if another
+/// program has checkpointed the WAL into the file. Returns `None` if that program has also written.
 fn recognize(
     folder: &Path,
     mark: Mark,
     expected_checksum: Option<DatabaseChecksum>,
 ) -> Result<Option<(Mark, Option<DatabaseChecksum>)>, RecoveryError> {
     let database = mark.path(folder);
-    // The checksums of the pages are the only proof in a directory of an older release.
+    // In a directory from an older release, only the page checksums can verify the file.
     let mut sums = sums_table::of_version_1(folder).unwrap_or_default().into_iter();
     let mut is_as_summed = true;
     let checksum =

@@ -1,7 +1,13 @@
-//! A scratch copy of a damaged database, which knows for each page whether it can be trusted.
+//! A temporary copy of a damaged database that tracks, for each page, whether it can be trusted.
+//! `quorlited rescue` and the scrub's rebuild use it to recover as much data as possible.
 //!
-//! It is made without SQLite, from whatever is left of the mark, the checksums, the main file and
-//! the WAL. Entries are applied around the lost pages.
+//! The copy is built without SQLite, from whatever is left of the checkpoint record (`Mark`), the
+//! page checksums, the main file and the WAL. Log entries can then be applied to it even though
+//! some pages are lost.
+//!
+//! The *seal* is the checksum of the whole database in the checkpoint record. The page checksums
+//! are *sealed* if they add up to it, and only then does a mismatch show that the page is wrong and
+//! not its checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
@@ -20,19 +26,20 @@ use crate::os::fs::{self, File};
 use crate::raft::EntryId;
 use crate::storage::checked_file::CheckedFile;
 
-/// The best comes first.
+/// How far a page can be trusted, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PageProof {
-    /// It has its checksum.
+    /// The page matches its checksum.
     Proved,
-    /// Its checksum is lost or in doubt.
+    /// The page's checksum is lost or unreliable.
     Unproved,
     Lost,
 }
 
 impl PageProof {
     fn of(page: &[u8], expected: u32, is_sealed: bool) -> Self {
-        // An erased checksum is that of an erased page.
+        // An erased checksum matches an erased page, so that match means nothing unless the
+        // checksums are sealed.
         let is_erased = !is_sealed && page.iter().all(|byte| *byte == page[0]);
         if !is_erased && checksum::sum(page) == expected {
             Self::Proved
@@ -44,11 +51,11 @@ impl PageProof {
     }
 }
 
-/// Whether the changes of an entry were made from the pages here.
+/// Whether the changes of a log entry were computed from the pages in this copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryFit {
     Fits,
-    /// They touch a page that is not proved.
+    /// The entry's checksum does not match, but it touches a page that is not verified.
     Unknown,
     Differs,
 }
@@ -56,16 +63,16 @@ pub(crate) enum EntryFit {
 pub(crate) struct DatabaseRemains {
     file: CheckedFile,
     page_bytes: u32,
-    /// One for each page.
+    /// The status of each page.
     proofs: Vec<PageProof>,
-    /// `None` if the mark is lost.
+    /// The applied state. `None` if the checkpoint record is lost.
     pub(crate) standing: Option<Standing>,
-    /// Whether the pages are known to be of that one state.
+    /// Whether all pages are known to belong to that single state.
     pub(crate) is_of_one_state: bool,
 }
 
 impl DatabaseRemains {
-    /// Reads a scratch copy of a database's folder.
+    /// Reads a temporary copy of a database directory.
     pub(crate) fn of_folder(folder: &Path) -> io::Result<Self> {
         if let Ok(Err(newer @ BadMark::Newer(_))) =
             Mark::read_text(folder).map(|text| Mark::from_text(&text))
@@ -104,7 +111,8 @@ impl DatabaseRemains {
         Ok(remains)
     }
 
-    /// Copies a state into `folder`. A read that fails with `InvalidData` is a lost page.
+    /// Copies the pages of `state` into a file in `dir`. A page whose read fails with `InvalidData`
+    /// counts as lost.
     pub(crate) fn of_state(
         state: &dyn StatePages,
         standing: Standing,
@@ -130,7 +138,8 @@ impl DatabaseRemains {
         Self { file, page_bytes, proofs: Vec::new(), is_of_one_state: standing.is_some(), standing }
     }
 
-    /// Writes the intact frames that the mark covers, or without a mark the committed ones.
+    /// Copies the intact WAL frames that the checkpoint record covers, or the committed frames if
+    /// there is no record.
     fn copy_frames(&mut self, path: &Path, state: Option<State>) -> io::Result<FrameSummary> {
         let mut copied = FrameSummary::default();
         let header = wal::header(path)?.filter(|header| header.page_bytes == self.page_bytes);
@@ -164,8 +173,8 @@ impl DatabaseRemains {
         Ok(copied)
     }
 
-    /// Only checksums that the mark has sealed can show that a page is wrong. Returns the database
-    /// checksum of the pages that are kept, with the stored checksums of the lost ones.
+    /// Sets the status of each page from its checksum. Returns the database checksum of the pages
+    /// that are kept, using the stored checksums for the lost pages.
     fn check_pages(
         &mut self,
         sums: &SumsTable,
@@ -191,8 +200,9 @@ impl DatabaseRemains {
         Ok(found)
     }
 
-    /// The mark's database checksum proves all pages at once. If it fails, and no other doubt
-    /// explains that, any page may be outdated together with its checksum.
+    /// Updates the statuses after comparing the database checksum with the seal. A match verifies
+    /// all remaining pages together. If nothing else explains a mismatch, any page may be outdated
+    /// together with its checksum.
     fn apply_seal(&mut self, is_met: bool) {
         self.is_of_one_state |= is_met;
         let proof = if is_met {
@@ -205,14 +215,15 @@ impl DatabaseRemains {
         self.proofs.iter_mut().filter(|it| **it != PageProof::Lost).for_each(|it| *it = proof);
     }
 
-    /// The WAL keeps old frames until it overwrites them. A page's checksum tells the right one.
+    /// Recovers lost pages from old frames, which the WAL keeps until it overwrites them. The
+    /// page's checksum identifies the right frame.
     fn heal_from(&mut self, wal: &File, sums: &SumsTable) -> io::Result<()> {
         let mut frame = vec![0; wal::FRAME_HEADER_BYTES + self.page_bytes as usize];
         let mut at = wal::frame_offset(self.page_bytes, 0);
         while checksum::read_up_to(wal, at, &mut frame)? == frame.len() {
             let (number, page) = (word(&frame, 0), &frame[wal::FRAME_HEADER_BYTES..]);
             let place = (number as usize).wrapping_sub(1);
-            // An erased checksum is that of an erased page.
+            // An erased checksum would match an erased page.
             if self.proofs.get(place) == Some(&PageProof::Lost)
                 && page.iter().any(|byte| *byte != 0)
                 && checksum::sum(page) == sums.get(number)?
@@ -225,7 +236,8 @@ impl DatabaseRemains {
         Ok(())
     }
 
-    /// Replaces all pages with those of a checked file, and returns the new chain.
+    /// Replaces all pages with those of a verified file that entry `id` loaded. Returns the new
+    /// running checksum of page changes.
     pub(crate) fn load(&mut self, id: EntryId, path: &Path) -> io::Result<u64> {
         self.resize(0)?;
         let bytes = io::copy(&mut File::open(path)?, &mut self.file)?;
@@ -235,7 +247,7 @@ impl DatabaseRemains {
         Ok(ChainChecksum::begun_by(id).0)
     }
 
-    /// Compares the changes of an entry with the pages, and changes nothing.
+    /// Tests whether the changes of an entry match the pages, without applying them.
     pub(crate) fn fit(&self, entry: &Pages, changes: &mut dyn BufRead) -> io::Result<EntryFit> {
         let mut changes = ChangeDecoder::new(changes, ChainChecksum(entry.from))?;
         let (mut page, mut otherwise) = (vec![0; changes.page_bytes], EntryFit::Differs);
@@ -248,7 +260,7 @@ impl DatabaseRemains {
         Ok(if changes.chain().0 == entry.to { EntryFit::Fits } else { otherwise })
     }
 
-    /// Writes the changes of an entry. One that fits proves each page that it touches.
+    /// Applies the changes of an entry. An entry that fits verifies each page that it touches.
     pub(crate) fn patch(&mut self, changes: &mut dyn BufRead, fit: EntryFit) -> io::Result<()> {
         let mut changes = ChangeDecoder::new(changes, ChainChecksum::default())?;
         let mut page = vec![0; changes.page_bytes];
@@ -284,12 +296,12 @@ impl DatabaseRemains {
         changes.patch(page)
     }
 
-    /// The numbers of the pages with this proof.
+    /// The numbers of the pages with this status.
     pub(crate) fn pages_with(&self, proof: PageProof) -> impl Iterator<Item = u32> {
         (1..).zip(&self.proofs).filter(move |(_, it)| **it == proof).map(|(number, _)| number)
     }
 
-    /// New pages are zeros, as entries expect.
+    /// Changes the page count. New pages are zeros, as log entries expect.
     fn resize(&mut self, pages: u32) -> io::Result<()> {
         self.proofs.resize(pages as usize, PageProof::Proved);
         self.file.set_length(u64::from(pages) * u64::from(self.page_bytes))
@@ -299,7 +311,8 @@ impl DatabaseRemains {
         u32::try_from(bytes.div_ceil(self.page_bytes.into()).max(1)).map_err(io::Error::other)
     }
 
-    /// A fault of this copy is an error, and not a lost page.
+    /// Reads a page of the copy. Damage to the copy itself is an error, and does not count as a
+    /// lost page.
     fn read_back(&self, number: u32, page: &mut [u8]) -> io::Result<()> {
         let count = self.file.read_at(page, self.offset(number)).map_err(io::Error::other)?;
         page[count..].fill(0);

@@ -1,8 +1,10 @@
-//! Atomically replaces the database with another file.
+//! Atomically replaces the database with another file, for example for a load or a snapshot from
+//! the leader.
 //!
-//! The new file gets a new name and becomes the database when the mark is written. After an earlier
-//! crash, recovery removes it. The old file is kept as the single undo point. Files in use must not
-//! be modified, because running reads finish on the old database.
+//! The new file gets a new name, and becomes the database when the checkpoint record (`Mark`) that
+//! names it is written. After a crash before that point, recovery removes the new file. The old
+//! file is kept as the single undo point. Files in use must not be modified, because running reads
+//! finish on the old database.
 
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -22,28 +24,29 @@ pub use super::header::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
 /// Why a database was not replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
-    /// The new file cannot be linked, copied or synced here, as on a full disk. The old database
-    /// is in place; try again later.
+    /// The new file cannot be linked, copied or synced on this node, for example because the disk
+    /// is full. The old database is still in use. Retry later.
     #[error("cannot install the new database: {0}")]
     Files(io::Error),
-    /// SQLite cannot open the new file, on any node. The old database is still in place.
+    /// SQLite cannot open the new file, on any node. The old database is still in use.
     #[error("cannot use the new database: {0}")]
     Unusable(LoadError),
-    /// The mark could not be written: the next start decides which of the two is the database.
-    /// The process must end.
+    /// The checkpoint record could not be written, so the next start decides which of the two files
+    /// is the database. The process must exit.
     #[error("cannot write the new mark file: {0}")]
     Mark(io::Error),
 }
 
-/// Makes `file` the database at `standing`. Returns the new path, on which the caller must reopen
-/// the writer and readers.
+/// Makes `file` the database, with the applied state `standing`. Returns the new path, on which the
+/// caller must reopen the writer and readers.
 ///
 /// `old` is a fresh checkpoint of the old database, which becomes the undo point. Without it, the
 /// old database is deleted. `file` must be closed and on the same file system. It stays intact
-/// until the mark is written, so the entry can be replayed. The caller then removes it.
+/// until the checkpoint record is written, so that the entry can be replayed. The caller then
+/// removes it.
 ///
 /// # Errors
-/// Every variant except `Mark` leaves the old database in place.
+/// Every variant except `Mark` leaves the old database in use.
 pub fn replace(
     marked: &mut Marked,
     old: Option<&Checkpoint>,
@@ -76,7 +79,8 @@ pub(in crate::db) fn rewrite(
     switch(marked, file, standing, marked.mark().undo.clone())
 }
 
-/// Makes `file` the database, and removes the databases that the new mark does not name.
+/// Makes `file` the database, and removes the databases that the new checkpoint record does not
+/// name.
 fn switch(
     marked: &mut Marked,
     file: &Path,
@@ -158,7 +162,8 @@ impl ReplaceError {
     pub(in crate::db) fn fault(&self) -> Fault {
         let of_files = |cause| Fault { message: self.to_string(), ..Fault::unwritable(cause) };
         match self {
-            // Both marks are valid until another entry is applied, so a retry is safe.
+            // The old and the new record are both valid until another entry is applied, so a retry
+            // is safe.
             Self::Mark(cause) if of_files(cause).kind == FaultKind::DiskFull => of_files(cause),
             Self::Mark(_) => Fault::fatal(self.to_string()),
             Self::Files(cause) => of_files(cause),

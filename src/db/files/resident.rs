@@ -1,15 +1,19 @@
-//! Keeps checked pages of the main file in memory, for all readers and the draft.
+//! A shared in-memory cache of verified pages of the main file. All readers use it, as does the
+//! draft (the leader's copy-on-write overlay in which it runs SQL), to avoid reading and verifying
+//! a page again.
 //!
-//! The pages are in a [`PageArena`], where none is ever moved or freed. So a read holds the arena
-//! once, and takes its pages without a lock. A page is kept from its second read on, so a single
-//! scan fills nothing. A full arena that keeps refusing pages is replaced by an empty one.
+//! The pages are in a [`PageArena`], where they are never moved or freed. A read therefore acquires
+//! the arena once, and then accesses its pages without a lock. A page is cached only on its second
+//! read, so that a single scan does not fill the arena. A full arena that keeps refusing pages is
+//! replaced by an empty one.
 //!
-//! A checkpoint overwrites pages in the arena as it does in the main file. A read pins each page that
-//! it uses in place, and a pinned page is evicted instead. Two rules elsewhere should keep that from
-//! happening, and debug builds check them:
+//! A checkpoint overwrites pages in the arena as it does in the main file. A read pins each page
+//! that it uses without copying, and a pinned page is evicted instead of being overwritten. Two
+//! rules elsewhere should prevent that case, and debug builds check them:
 //!
-//! * A read of the last commit takes those pages from the WAL (`cache/stored.rs`).
-//! * No checkpoint copies while a read of an earlier commit exists (`write_back`).
+//! * A read of the last commit gets the pages that a checkpoint may overwrite from the WAL
+//!   (`db::cache::stored`).
+//! * No checkpoint copies pages while a read of an earlier commit exists (`db::write_back`).
 
 #![allow(unsafe_code, reason = "readers share one mapping, as they would share a mapped file")]
 
@@ -19,32 +23,35 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Wea
 use super::checksum::PageId;
 use super::mapping::{Mapping, PADDING_BYTES};
 
-/// Entries of the index for each slot, so that few pages share an entry.
+/// Index entries per slot, so that few pages collide on an entry.
 const ENTRIES_PER_SLOT: usize = 4;
 
-/// An arena is replaced after this many refusals for each slot. Filling a new one then costs less.
+/// An arena is replaced after this many refused pages per slot, at which point filling a new one is
+/// cheaper.
 const REFUSALS_PER_SLOT: usize = 4;
 
 #[derive(Debug)]
 pub(in crate::db) struct ResidentPages {
     arenas: RwLock<Arenas>,
     page_bytes: usize,
-    /// Slots of an arena. 0 turns it off.
+    /// The number of slots in an arena. 0 disables the cache.
     slots: usize,
-    /// Whether a page was asked for since `release_if_unused`.
+    /// Whether a page was requested since the last call of `release_if_unused`.
     is_used: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Arenas {
     open: Option<Arc<PageArena>>,
-    /// The budget has space for one arena, so the next waits until all reads have left this one.
+    /// The previous arena. The memory budget allows only one, so the next is not opened until all
+    /// reads have released this one.
     closed: Weak<PageArena>,
 }
 
-/// One mapping: the index, and then the slots. A slot has a page, and its checksum in the padding.
+/// One memory mapping that contains the index, followed by the slots. A slot holds a page, and the
+/// page's checksum in its padding.
 ///
-/// The index is atomic. A slot changes only while the index does not name it and it has no pin.
+/// Index entries are atomic. A slot changes only while no entry refers to it and it is not pinned.
 #[derive(Debug)]
 pub(in crate::db) struct PageArena {
     mapping: Mapping,
@@ -52,15 +59,16 @@ pub(in crate::db) struct PageArena {
     slots: usize,
     taken: AtomicUsize,
     refused: AtomicUsize,
-    /// No kept page has a higher number.
+    /// No cached page has a higher number.
     highest: AtomicU32,
-    /// Writes no longer come here, so it has no pages.
+    /// A closed arena no longer receives writes, so lookups in it must find nothing.
     is_closed: AtomicBool,
-    /// For each slot, the reads that hold its address.
+    /// For each slot, the number of reads that hold its address.
     pins: Box<[AtomicU32]>,
 }
 
-/// An entry of the index has a page's number, and its slot from 1 on. 0 says that it was read once.
+/// Packs a page number and a 1-based slot into an index entry. Slot 0 means that the page has been
+/// read once and is not cached yet.
 const fn entry(page: u32, slot: usize) -> u64 {
     (page as u64) << 32 | slot as u64
 }
@@ -99,18 +107,19 @@ impl PageArena {
         self.mapping.at(at, self.page_bytes + PADDING_BYTES)
     }
 
-    /// The slot of a page, if it is kept.
+    /// The slot of a page, if it is cached.
     fn find(&self, page: u32) -> Option<usize> {
         let found = self.entry_of(page).load(Ordering::SeqCst);
         let is_kept = found >> 32 == u64::from(page) && slot_in(found) > 0;
         (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| slot_in(found))
     }
 
-    /// The address of a page and its padding. It is valid as long as the arena, and its bytes stay
-    /// the same until [`Self::unpin`].
+    /// Pins a cached page and returns the address of the page and its padding. The address is valid
+    /// for the lifetime of the arena, and the bytes do not change until [`Self::unpin`].
     pub(in crate::db) fn pin(&self, page: u32) -> Option<*const u8> {
         let slot = self.find(page)?;
-        // `overwrite` evicts and then looks for pins, so one of the two notices the other.
+        // This pins and then looks again, while `overwrite` evicts and then checks for pins, so at
+        // least one of the two sees the other.
         self.pins[slot - 1].fetch_add(1, Ordering::SeqCst);
         if self.find(page) == Some(slot) {
             return Some(self.address(slot));
@@ -119,10 +128,10 @@ impl PageArena {
         None
     }
 
-    /// Undoes [`Self::pin`]. An address elsewhere is ignored.
+    /// Undoes [`Self::pin`]. An address outside the arena is ignored.
     ///
     /// # Safety
-    /// The caller must hold that pin, and may not use the address afterwards.
+    /// The caller must hold that pin, and must not use the address afterwards.
     pub(in crate::db) unsafe fn unpin(&self, address: *const u8) {
         let offset = address.addr().checked_sub(self.address(1).addr());
         let slot = offset.map(|offset| offset / (self.page_bytes + PADDING_BYTES));
@@ -136,24 +145,25 @@ impl PageArena {
         self.entry_of(page).store(0, Ordering::SeqCst);
     }
 
-    /// Gives a kept page new bytes. Returns `false` if it is pinned, and then evicts it.
+    /// Replaces the bytes of a page if it is cached. If the page is pinned, evicts it instead and
+    /// returns `false`.
     ///
     /// # Safety
-    /// The caller must hold the write lock of the arenas, which keeps copies and other writes away.
+    /// The caller must hold the write lock of the arenas, which excludes copies and other writes.
     unsafe fn overwrite(&self, id: PageId, bytes: &[u8]) -> bool {
         let Some(slot) = self.find(id.page) else { return true };
         self.evict(id.page);
         if self.pins[slot - 1].load(Ordering::SeqCst) > 0 {
             return false;
         }
-        // SAFETY: the slot has no pin, and gets none while the index does not name it.
+        // SAFETY: the slot is not pinned, and cannot be pinned while no index entry refers to it.
         unsafe { self.fill(self.address(slot), id.sum, bytes) };
         self.entry_of(id.page).store(entry(id.page, slot), Ordering::SeqCst);
         true
     }
 
     /// # Safety
-    /// `address` must be that of a slot, which nobody else uses meanwhile.
+    /// `address` must point to a slot that no other thread uses during the call.
     unsafe fn fill(&self, address: *mut u8, sum: u32, bytes: &[u8]) {
         // SAFETY: the slot has space for a page and its padding.
         unsafe {
@@ -162,7 +172,8 @@ impl PageArena {
         }
     }
 
-    /// Returns whether the arena should be replaced.
+    /// Records a read, and caches the page on its second read. Returns true if the arena should be
+    /// replaced.
     fn note_read(&self, id: PageId, bytes: &[u8]) -> bool {
         let (place, seen) = (self.entry_of(id.page), entry(id.page, 0));
         let found = place.load(Ordering::Relaxed);
@@ -174,7 +185,7 @@ impl PageArena {
         } else if found == seen
             && let Ok(taken) = self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, next)
         {
-            // SAFETY: this thread has just taken the slot, and the index does not name it yet.
+            // SAFETY: this thread has just claimed the slot, and no index entry refers to it yet.
             unsafe { self.fill(self.address(taken + 1), id.sum, bytes) };
             self.highest.fetch_max(id.page, Ordering::Relaxed);
             replace(entry(id.page, taken + 1)).ok();
@@ -202,22 +213,22 @@ impl ResidentPages {
         self.arenas.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The arena for a read that takes its pages in place.
+    /// The current arena, for a read that uses pages without copying them.
     pub(in crate::db) fn arena(&self) -> Option<Arc<PageArena>> {
         self.arenas().open.clone()
     }
 
-    /// Copies a page, and returns whether it is kept.
+    /// Copies a cached page into `into`. Returns false if the page is not cached.
     pub(in crate::db) fn read(&self, page: u32, into: &mut [u8]) -> bool {
         let arenas = self.arenas();
         let Some(arena) = &arenas.open else { return false };
         let Some(address) = arena.find(page).map(|slot| arena.address(slot)) else { return false };
-        // SAFETY: the slot is filled, and the lock keeps writes away.
+        // SAFETY: the slot is filled, and the lock excludes writes.
         into.copy_from_slice(unsafe { std::slice::from_raw_parts(address, self.page_bytes) });
         true
     }
 
-    /// Notes a read of the file that has passed its check.
+    /// Records a read of the file that has passed its checksum.
     pub(in crate::db) fn note_read(&self, id: PageId, bytes: &[u8]) {
         let arenas = self.arenas();
         if let Some(arena) = &arenas.open {
@@ -232,7 +243,7 @@ impl ResidentPages {
         }
     }
 
-    /// Opens an arena and notes its first read, unless another thread was faster.
+    /// Opens an arena and records its first read, unless another thread has already opened one.
     fn open_with(&self, id: PageId, bytes: &[u8]) {
         let mut arenas = self.arenas_mut();
         if arenas.open.is_none()
@@ -244,8 +255,8 @@ impl ResidentPages {
         }
     }
 
-    /// Notes that the file now has this version of a page. Without `bytes`, a different version is
-    /// evicted.
+    /// Records that the file now has this version of a page. Without `bytes`, a cached version that
+    /// differs is evicted.
     pub(super) fn note_written(&self, id: PageId, bytes: Option<&[u8]>) {
         let arenas = self.arenas_mut();
         let Some(arena) = &arenas.open else { return };
@@ -255,7 +266,7 @@ impl ResidentPages {
             let was_unpinned = unsafe { arena.overwrite(id, bytes) };
             debug_assert!(was_unpinned, "no read holds a page while a checkpoint overwrites it");
         } else if let Some(slot) = arena.find(id.page) {
-            // SAFETY: the slot is filled, and the lock keeps writes away.
+            // SAFETY: the slot is filled, and the lock excludes writes.
             let sum =
                 unsafe { arena.address(slot).add(self.page_bytes).cast::<u32>().read_unaligned() };
             if sum != id.sum {
@@ -264,7 +275,7 @@ impl ResidentPages {
         }
     }
 
-    /// Forgets the pages behind the first `pages`.
+    /// Evicts the pages with numbers above `pages`.
     pub(super) fn truncate(&self, pages: u32) {
         let Some(arena) = self.arenas_mut().open.clone() else { return };
         for page in pages + 1..=arena.highest.swap(pages, Ordering::Relaxed) {
@@ -280,11 +291,11 @@ impl ResidentPages {
         arena.is_closed.store(true, Ordering::Release);
         debug_assert_eq!(arenas.closed.strong_count(), 0, "only one arena takes memory");
         arenas.closed = Arc::downgrade(&arena);
-        // Unmapping takes a while.
+        // Release the lock before the arena is dropped, because unmapping is slow.
         drop(arenas);
     }
 
-    /// Frees all pages, unless one was asked for since the last call.
+    /// Frees all pages, unless a page was requested since the last call.
     pub(in crate::db) fn release_if_unused(&self) {
         if !self.is_used.swap(false, Ordering::Relaxed) {
             self.close();
@@ -296,7 +307,7 @@ impl ResidentPages {
 mod tests {
     use super::*;
 
-    /// It has one slot, and has read page 1 twice.
+    /// Returns a cache with one slot, in which page 1 has been read twice.
     fn with_first_page() -> ResidentPages {
         let resident = ResidentPages::new(1000, 512);
         for _ in 0..2 {
@@ -351,7 +362,7 @@ mod tests {
 
     #[test]
     fn pages_stay_until_others_are_refused_often_or_none_is_used() {
-        // The first shares the entry of page 1, and the second finds no slot.
+        // Page 5 collides with the index entry of page 1, and page 2 finds no free slot.
         for page in [5, 2] {
             let (resident, other) = (with_first_page(), PageId { page, sum: 1 });
             for _ in 0..REFUSALS_PER_SLOT {

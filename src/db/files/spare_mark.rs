@@ -1,9 +1,11 @@
-//! The file `mark.spare`: a second copy of the mark, and the states that the WAL has had since.
+//! The file `mark.spare`: a second copy of the checkpoint record (`Mark`), followed by one record
+//! for each later commit to the WAL.
 //!
-//! The copy stands in for a mark that is damaged or missing. Each later commit to the WAL appends a
-//! mark of its own, without a sync. A program that opens the database after a crash copies the WAL
-//! into the main file and removes it. The database checksum then tells at which entry that file
-//! stands. It also proves the state of a WAL that is still there; see `wal_state`.
+//! The copy is used if the file `mark` is damaged or missing. The later records are appended
+//! without a sync, and serve to identify a state by its database checksum. If another program opens
+//! the database after a crash, it copies the WAL into the main file and removes it, and the
+//! matching record then shows which log entry the file has reached. The records also verify the
+//! state of a WAL that still exists (see `db::files::wal_state`).
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -16,7 +18,8 @@ use crate::storage::durable;
 
 pub(super) const NAME: &str = "mark.spare";
 
-/// Begins the file anew with the text of the mark. A copy that is outdated must not stay.
+/// Replaces the file's content with the record `mark`. If that fails, the file is removed, because
+/// an outdated copy must not remain.
 pub(super) fn renew(folder: &Path, mark: &str) -> io::Result<()> {
     let path = folder.join(NAME);
     let is_new = !fs::is_present(&path);
@@ -26,14 +29,14 @@ pub(super) fn renew(folder: &Path, mark: &str) -> io::Result<()> {
     written.or_else(|_| durable::remove(&path))
 }
 
-/// Appends the text of a mark for the WAL's last commit. An error is ignored, because the text is
-/// needed only if a crash is followed by damage, or by another program.
+/// Appends the record for the WAL's last commit. Errors are ignored, because the record is needed
+/// only if a crash is followed by damage or by another program opening the database.
 pub(super) fn append(folder: &Path, mark: &str) {
     let file = File::options().append(true).open(folder.join(NAME));
     file.and_then(|mut file| file.write_all(mark.as_bytes())).ok();
 }
 
-/// The newest state after `mark` whose database checksum `is_held` accepts.
+/// Returns the newest record after `mark` whose database checksum satisfies `is_match`.
 pub(super) fn last_after(
     folder: &Path,
     mark: &Mark,
@@ -51,13 +54,13 @@ pub(super) fn last_after(
     Some((found, checksum))
 }
 
-/// The texts of the marks in the file, the copy first.
+/// The text of each record in the file, starting with the spare copy.
 pub(super) fn texts(folder: &Path) -> impl Iterator<Item = Vec<u8>> {
     let mut file = File::open(folder.join(NAME)).ok().map(BufReader::new);
     std::iter::from_fn(move || {
         let (file, mut text) = (file.as_mut()?, Vec::new());
         let mut line = || file.read_until(b'\n', &mut text).ok().filter(|count| *count > 0);
-        // A mark has a line of JSON and a line with its checksum.
+        // A record has a line of JSON and a line with its checksum.
         line()?;
         line()?;
         Some(text)

@@ -1,7 +1,9 @@
-//! The empty file `stopped-TERM-INDEX` says that the log ended at this entry when the node stopped.
+//! The empty marker file `stopped-TERM-INDEX` records the last entry of the Raft log when the node
+//! shut down.
 //!
-//! A database that stands at that entry holds every write, so the log may be lost. The name holds
-//! the fact, because content would share an erase block with the end of the log.
+//! A database that has applied that entry contains every write, so the node can tolerate the loss
+//! of its log. The entry is stored in the file name, because file content would share a flash erase
+//! block with the end of the log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use crate::storage::durable;
 
 const PREFIX: &str = "stopped-";
 
-/// Nothing may be added to the log afterwards.
+/// Creates the marker. Nothing may be appended to the log afterwards.
 pub(crate) fn write(folder: &Path, last: EntryId) -> io::Result<()> {
     File::create(path(folder, last))?;
     durable::sync_folder(folder)
@@ -22,7 +24,7 @@ pub(crate) fn is_at(folder: &Path, last: EntryId) -> bool {
     fs::is_present(&path(folder, last))
 }
 
-/// Must succeed before the log takes a write.
+/// Removes the marker. This must succeed before anything is appended to the log.
 pub(crate) fn clear(folder: &Path) -> io::Result<()> {
     for file in fs::read_dir(folder)? {
         let file = file?;

@@ -1,17 +1,19 @@
-//! The checksums of the main file's pages, and the file `sums` that keeps them.
+//! The checksums of the main file's pages, and the file `sums` that persists them so that a start
+//! need not read the whole database.
 //!
-//! The first checksums are in memory too, as many as the budget allows. The file is changed in
-//! place and has no checksum of its own: the database checksum in the mark verifies it at each
-//! start.
+//! The checksums of the first pages are also kept in memory, as many as the memory budget allows.
+//! The file is updated in place and has no checksum of its own. Instead, the database checksum in
+//! the checkpoint record (`Mark`) verifies it at each start.
 //!
 //! | offset | content |
 //! |---|---|
 //! | 0 | the line `{"page_bytes":4096,"version":2}` |
 //! | 4096 | a copy of page 1, which differs from node to node |
-//! | behind it | for each page its CRC32C, XOR that of a page of zeros; little-endian |
+//! | after page 1 | for each page its CRC32C, XOR that of a page of zeros; little-endian |
 //!
 //! Version 1 has the line `{"version":1,"mark":123,"pages":2}`, the CRC32C of each page or 0 if it
-//! is unknown, and the CRC32C of all that. It is valid for the mark file with that CRC32C.
+//! is unknown, and the CRC32C of all that. It is valid only while the CRC32C of the file `mark`
+//! equals the field of that name.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -35,15 +37,16 @@ pub(super) const NAME: &str = "sums";
 /// Version of the format.
 const VERSION: u64 = 2;
 
-/// The file is written in blocks of this size, which is that of most file systems.
+/// The file is written in blocks of this size, which is the block size of most file systems.
 const BLOCK_BYTES: usize = 4096;
 
 const BLOCK_SUMS: usize = BLOCK_BYTES / size_of::<u32>();
 
-/// So many unchanged blocks between two others are written too. An SD card is slower to skip them.
+/// Up to this many unchanged blocks between two changed ones are rewritten too, because skipping
+/// them is slower on an SD card.
 const GAP_BLOCKS_MAX: usize = 4;
 
-/// The most memory for checksums: enough for 8 GiB in pages of the usual size.
+/// Maximum memory for checksums: enough for an 8 GiB database with the default page size.
 const CACHED_BYTES_MAX: usize = 8 << 20;
 
 /// The first line of the file.
@@ -51,7 +54,7 @@ const CACHED_BYTES_MAX: usize = 8 << 20;
 struct SumsHeader {
     version: u64,
     page_bytes: Option<u32>,
-    /// Only version 1 has these two.
+    /// Only version 1 has `mark` and `pages`.
     #[serde(skip_serializing_if = "Option::is_none")]
     mark: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,15 +63,15 @@ struct SumsHeader {
 
 #[derive(Debug)]
 pub(super) struct SumsTable {
-    /// If the disk has no space for the file, all checksums stay in memory.
+    /// `None` if the disk has no space for the file. All checksums are then kept in memory.
     file: Option<Arc<File>>,
     page_bytes: u32,
-    /// The checksum of a page of zeros, which a page has until it is written.
+    /// The checksum of a page of zeros, which is assumed for a page until it is written.
     empty: u32,
-    /// The first entries, as in the file.
+    /// The first entries, encoded as in the file.
     cached: Vec<u32>,
     cached_max: usize,
-    /// The blocks of `held` that the file lacks.
+    /// The blocks of `cached` that have not been written to the file yet.
     unsaved: BTreeSet<usize>,
     first: Vec<u8>,
     is_first_saved: bool,
@@ -91,7 +94,7 @@ impl SumsTable {
         }
     }
 
-    /// Opens a saved table, which is yet to be verified.
+    /// Opens a saved table, which the caller must still verify.
     pub(super) fn open(path: &Path) -> Option<Self> {
         let mut head = [0; BLOCK_BYTES];
         File::open(path).ok()?.read_exact_at(&mut head, 0).ok()?;
@@ -157,7 +160,7 @@ impl SumsTable {
         Ok(())
     }
 
-    /// Forgets the pages behind the first `pages`.
+    /// Discards the checksums of pages with numbers above `pages`.
     pub(super) fn truncate(&mut self, pages: u32) -> io::Result<()> {
         debug_assert!(
             self.cached.len() <= self.cached_max,
@@ -171,7 +174,7 @@ impl SumsTable {
         }
     }
 
-    /// The checksum of the database that the main file and `marked` make together.
+    /// The checksum of the database that consists of the main file plus the WAL frames in `marked`.
     pub(super) fn checksum(&self, marked: &FrameSummary) -> io::Result<DatabaseChecksum> {
         debug_assert!(
             self.file.is_none() || self.cached_max.is_multiple_of(BLOCK_SUMS),
@@ -197,7 +200,7 @@ impl SumsTable {
         Ok(checksum)
     }
 
-    /// Writes what the file lacks, and returns the file for the caller to sync.
+    /// Writes all unsaved changes, and returns the file for the caller to sync.
     pub(super) fn save(&mut self) -> io::Result<Option<Arc<File>>> {
         if self.file.is_none() {
             return Ok(None);
@@ -225,7 +228,7 @@ impl SumsTable {
         Ok(self.file.clone())
     }
 
-    /// Reads entries from the file. Those behind its end are 0.
+    /// Reads entries from the file. Entries past its end are 0.
     fn entries(&self, index: usize, count: usize) -> io::Result<Vec<u32>> {
         let mut entries = Vec::with_capacity(count);
         let mut bytes = [0; BLOCK_BYTES];
@@ -248,7 +251,8 @@ impl SumsTable {
     }
 }
 
-/// Reads the checksums of a file of version 1, if it is intact and belongs to the folder's mark.
+/// Reads the checksums from a version 1 file, if it is intact and belongs to the checkpoint record
+/// in `dir`. An unknown checksum is `None`.
 pub(super) fn of_version_1(folder: &Path) -> Option<Vec<Option<u32>>> {
     let mut head = [0; BLOCK_BYTES];
     read_or_zero(&File::open(folder.join(NAME)).ok()?, 0, &mut head).ok()?;

@@ -1,7 +1,8 @@
-//! The file `undo.seal`: the checksum of the database that the last load has replaced.
+//! The file `undo.seal`: the checksum of the database that the last load (an upload of a SQLite
+//! file) replaced. That database is kept so that the load can be undone.
 //!
-//! That database has no checksums of its pages any more. Without this file, an undo would give new
-//! checksums to its damaged pages.
+//! Its page checksums are not kept. Without this file, an undo would compute fresh checksums from
+//! any damaged pages, and the damage would go undetected.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -12,17 +13,17 @@ use crate::storage::durable;
 
 const NAME: &str = "undo.seal";
 
-/// A stream of a database that fails at its end unless its checksum matches.
+/// A reader of a database file that fails at the end unless the database checksum matches.
 struct VerifyingReader {
     file: Box<dyn Read>,
     path: PathBuf,
     page_bytes: usize,
-    /// The start of the next page.
+    /// The bytes of the incomplete page that have been read so far.
     page: Vec<u8>,
     pages: u32,
     /// The checksum of a page of zeros.
     empty: u32,
-    /// The expected checksum minus the pages so far.
+    /// The expected checksum minus the terms of the pages read so far. It must end at 0.
     left: DatabaseChecksum,
 }
 
@@ -39,8 +40,8 @@ pub(super) fn write(
     )
 }
 
-/// Checks `file`, the bytes of the database at `path`. An older release has left no database
-/// checksum.
+/// Wraps `file`, a reader of the database at `path`, so that it is verified. Returns it unchanged
+/// if there is no checksum for that database, as after a load by an older release.
 pub(in crate::db) fn check(path: &Path, file: Box<dyn Read>) -> Box<dyn Read> {
     let text = fs::read_to_string(path.with_file_name(NAME)).unwrap_or_default();
     let words: Vec<&str> = text.split_whitespace().collect();

@@ -1,27 +1,34 @@
-//! Decides whether a copy of the database may go. It does no I/O.
+//! Decides whether a copy of the database may be deleted or overwritten. This module does no I/O.
 //!
-//! Whatever overwrites or removes a backup, a mirror or a node's data asks here first. Only an
-//! ancestor may go.
+//! All code that overwrites or removes a backup, a mirror (a SQLite file that a client keeps up to
+//! date) or a node's data checks here first. A copy may be removed only if it is an *ancestor* of
+//! the state that replaces it, meaning that the state contains all of its writes.
+//!
+//! Terms and indexes can repeat after a disk image is restored, so the decision compares *term
+//! ranges*: the changes of one term, identified by a random id (see `db::files::lineage`). For
+//! example, a copy that ends at term 3, id `b`, index 20 is an ancestor of a state with the range
+//! `3:b:30`, but not of a state with `3:c:50`.
 
 use super::lineage::{Ancestor, Lineage, TermRange};
 use crate::raft::EntryId;
 
-/// What a copy is to the state that would take its place.
+/// The relation of a copy to the state that would replace it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyVerdict {
     /// The state has all writes of the copy.
     Ancestor,
-    /// The copy has a write that the state lacks.
+    /// The copy has a write that the state does not have.
     Ahead,
-    /// The copy is of another cluster.
+    /// The copy belongs to another cluster.
     Foreign,
-    /// The lineages do not tell.
+    /// The lineages do not contain enough information to decide.
     Unknown,
 }
 
 impl CopyVerdict {
-    /// Judges a copy by its last term range, against the `known` ones of the same cluster. Where
-    /// ids are missing, fitting entry numbers make it an ancestor unless that `is_doubted`.
+    /// Evaluates a copy by its last term range, against the `known` ranges of the same cluster. If
+    /// ids are missing, compatible terms and indexes yield `Ancestor`, or `Unknown` if `needs_ids`
+    /// is set.
     pub(crate) fn of(copy: TermRange, known: &[TermRange], is_doubted: bool) -> Self {
         let by_numbers = if is_doubted { Self::Unknown } else { Self::Ancestor };
         let mut fitting = known.iter().filter(|range| range.has(&copy));
@@ -44,7 +51,7 @@ impl CopyVerdict {
 /// Identifies the data of a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DataVersion {
-    /// Empty for a file that says nothing of itself.
+    /// Empty for a file without metadata.
     pub(crate) cluster: String,
     /// The last entry that changed the data.
     pub(crate) changed: EntryId,
@@ -64,7 +71,8 @@ impl DataVersion {
         Some(Self { seed, ..Self::at(parts.next()?, changed, lineage) })
     }
 
-    /// Parses the `ETag` of a backup, which is a tag and the format. Any other names no cluster.
+    /// Parses the `ETag` of a backup, which is a tag followed by the format. Any other `ETag`
+    /// yields a version without a cluster.
     pub(crate) fn of_etag(etag: &str, lineage: &Lineage) -> Self {
         let quoted = etag.strip_prefix("W/").unwrap_or(etag).strip_prefix('"');
         let bare = quoted.and_then(|rest| rest.strip_suffix('"')).unwrap_or_default();
@@ -84,7 +92,7 @@ impl DataVersion {
         Self::at(cluster, EntryId { term, index: last }, lineage)
     }
 
-    /// The state of the same timeline after an entry, which need not have changed data.
+    /// The earlier state of the same timeline as of `entry`, which need not have changed data.
     pub(crate) fn back_to(&self, entry: u64) -> Self {
         if entry >= self.changed.index {
             return self.clone();
@@ -100,22 +108,23 @@ impl DataVersion {
         self.lineage.term_ranges.last().copied().unwrap_or(unnamed)
     }
 
-    /// Its own term ranges, the newest first.
+    /// The term ranges of this state's cluster, newest first.
     pub(crate) fn term_ranges(&self) -> impl Iterator<Item = TermRange> {
         [self.term_range()]
             .into_iter()
             .chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
     }
 
-    /// The sources of a database that loads it: its last term range, its own sources, and then its
-    /// earlier term ranges. A term range without an id proves nothing.
+    /// The sources (term ranges whose writes were loaded) that a database gains by loading this
+    /// state: the last term range, this state's sources, and then the earlier term ranges. Ranges
+    /// without an id are omitted, because they identify nothing.
     pub(crate) fn as_sources(&self) -> impl Iterator<Item = Ancestor> {
         let named = self.term_ranges().filter(|range| range.id != 0);
         let mut own = named.map(|range| Ancestor::source(&self.cluster, range));
         own.next().into_iter().chain(self.lineage.sources()).chain(own)
     }
 
-    /// What `copy` is to this state.
+    /// The relation of `copy` to this state.
     pub(crate) fn verdict_on(&self, copy: &Self) -> CopyVerdict {
         if self.has_loaded(&copy.cluster, copy.term_range()) {
             return CopyVerdict::Ancestor;
@@ -127,12 +136,13 @@ impl DataVersion {
         if self.changed == copy.changed && self.seed.zip(copy.seed).is_some_and(|(a, b)| a != b) {
             return CopyVerdict::Ahead;
         }
-        // A server that tells no ids can prove nothing, and its copies must not pile up.
+        // If neither side has ids, nothing can be verified. Trust the indexes then, so that the
+        // copies from such a server do not accumulate forever.
         let has_ids = self.term_range().id != 0 || copy.term_range().id != 0;
         CopyVerdict::of(copy.term_range(), &Vec::from_iter(self.term_ranges()), has_ids)
     }
 
-    /// Whether `old` is an ancestor on the same timeline. See [`CopyVerdict::of`] for `is_doubted`.
+    /// Whether `old` is an ancestor on the same timeline. See [`CopyVerdict::of`] for `needs_ids`.
     pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
         self.cluster == old.cluster && self.includes(old.term_range(), is_doubted)
     }
@@ -142,7 +152,7 @@ impl DataVersion {
         CopyVerdict::of(term_range, &known, is_doubted) == CopyVerdict::Ancestor
     }
 
-    /// Whether a restore has given this state all writes of a cluster up to `end`.
+    /// Whether a restore has loaded all writes of `cluster` up to `end` into this state.
     pub(crate) fn has_loaded(&self, cluster: &str, end: TermRange) -> bool {
         let mut sources = self.lineage.ancestors.iter().filter_map(Ancestor::as_source);
         sources.any(|(name, loaded)| name == cluster && (end.last == 0 || loaded.has(&end)))

@@ -1,8 +1,9 @@
-//! Loads the page checksums before SQLite opens the database, and verifies them against the mark.
+//! Loads the page checksums before SQLite opens the database, and verifies them against the
+//! checkpoint record (`Mark`).
 //!
-//! The saved ones are used if they add up to the database checksum in the mark. Otherwise they are
-//! computed from the main file, and checked in the same way. So damage in one of the two files
-//! never hides or causes damage in the other.
+//! The checksums saved in the file `sums` are used if they add up to the database checksum in the
+//! record. Otherwise they are recomputed from the main file and verified in the same way. Damage to
+//! one of the two files therefore never hides or causes damage in the other.
 
 use std::io;
 use std::path::Path;
@@ -19,17 +20,18 @@ use crate::os::fs::{self, File};
 use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
 
-/// A database as its mark describes it.
+/// The checksums of the database state that the checkpoint record describes.
 #[derive(Clone, Debug)]
 pub(super) struct VerifiedSums {
     pub(super) sums: PageSums,
     pub(super) checksum: DatabaseChecksum,
-    /// The pages of the marked frames, which the main file may lack, and the database's size.
+    /// The pages in the WAL frames that the record covers, which may not be in the main file yet,
+    /// and the database's page count.
     pub(super) marked: FrameSummary,
 }
 
-/// Returns the checksums for `mark`. Without a database checksum, as in an older release's mark or
-/// for a new file, what the disk holds is all that can be known.
+/// Returns the checksums for `mark`. Without a database checksum, as for a new file or a record
+/// from an older release, the data on disk has to be trusted.
 pub(super) fn load_sums(
     folder: &Path,
     mark: &Mark,
@@ -65,29 +67,32 @@ pub(super) fn load_sums(
     let is_unverified =
         is_unreadable || is_corrupt || main.truncate(marked.database_pages).is_err();
     let sums = PageSums::new(&database, ExpectedSums { main, wal }, is_unverified, healer);
-    // The mark keeps a checksum that has failed, so that every later start finds the damage too.
+    // Keep the expected checksum after a mismatch, so that every later start detects the damage
+    // too.
     let checksum = if is_corrupt { expected_checksum } else { found };
     VerifiedSums { sums, checksum: checksum.unwrap_or(DatabaseChecksum(0)), marked }
 }
 
-/// Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
+/// Whether release 0.3.0 or earlier wrote the directory. In those releases, a checkpoint by another
+/// program left a wrong database checksum for intact pages.
 pub(super) fn is_of_older_release(folder: &Path) -> bool {
     !fs::is_present(&folder.join(spare_mark::NAME)) && SumsTable::open(&folder.join(NAME)).is_none()
 }
 
-/// Compares page checksums with the database checksum in a mark.
+/// Compares page checksums with the database checksum in a checkpoint record.
 struct SumsVerifier<'a> {
     folder: &'a Path,
     mark: &'a Mark,
-    /// The frames of the WAL that the mark covers.
+    /// The WAL frames that the record covers.
     frames: FrameSummary,
     expected: Option<DatabaseChecksum>,
-    /// Whether an older release wrote the mark, so that `expected` may be wrong.
+    /// Whether an older release wrote the record, in which case `expected` may be wrong.
     is_older: bool,
 }
 
 impl SumsVerifier<'_> {
-    /// Returns the saved checksums if they match the mark. Otherwise it reads the main file.
+    /// Returns the saved checksums if they match the record, and otherwise computes them from the
+    /// main file.
     fn load(&self) -> io::Result<SumsTable> {
         let path = self.folder.join(NAME);
         if self.expected.is_some()
@@ -97,7 +102,7 @@ impl SumsVerifier<'_> {
             return Ok(saved);
         }
         let temporary = durable::TemporaryPath::new(durable::temporary_path(&path));
-        // A node must start on a full disk.
+        // Fall back to memory, because a node must start on a full disk.
         self.compute_and_save(&temporary).or_else(|_| self.compute(None))
     }
 
@@ -105,7 +110,7 @@ impl SumsVerifier<'_> {
         let file =
             File::options().read(true).write(true).create(true).truncate(true).open(temporary)?;
         let mut table = self.compute(Some(file))?;
-        // Checksums that contradict the mark must not replace the saved ones.
+        // Checksums that contradict the record must not replace the saved ones.
         if self.expected.is_none() || self.is_older || self.matches(&table) {
             table.save()?;
             durable::sync_file(temporary)?;
@@ -158,7 +163,8 @@ fn read_main(database: &Path, mut file: Option<File>) -> io::Result<SumsTable> {
     Ok(table.unwrap_or_else(|| SumsTable::new(file, PAGE_BYTES)))
 }
 
-/// An older release has taken its checksums before any damage that the file has now.
+/// Overrides computed checksums with those from a version 1 `sums` file, which an older release
+/// computed before any damage that the database has now.
 fn add_version_1(table: &mut SumsTable, folder: &Path) -> io::Result<()> {
     let mut known = (1..).zip(sums_table::of_version_1(folder).unwrap_or_default());
     known.try_for_each(|(page, sum)| sum.map_or(Ok(()), |sum| table.set(page, sum)))

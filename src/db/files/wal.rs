@@ -80,7 +80,7 @@ pub fn header(path: &Path) -> io::Result<Option<Header>> {
     }
 }
 
-/// Cuts off what follows `frame_bytes` of frames. No transaction may be writing.
+/// Truncates the WAL after `frame_bytes` bytes of frames. No transaction may be writing.
 pub(in crate::db) fn trim(path: &Path, frame_bytes: u64) -> io::Result<()> {
     let length = HEADER_BYTES as u64 + frame_bytes;
     if !fs::metadata(path).is_ok_and(|found| found.len() > length) {
@@ -113,8 +113,9 @@ pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::R
     count().map_err(|error| durable::at(path, &error))
 }
 
-/// Shows each valid frame from the zero-based frame `first` on: the count of frames with it, its
-/// page, and the database's page count if it is a commit, otherwise 0.
+/// Calls `visit` for each valid frame, starting at the zero-based frame `first`. The arguments are
+/// the number of frames up to and including this one, its page, and the database's page count if it
+/// is a commit frame, otherwise 0.
 pub(super) fn each_good_frame(
     path: &Path,
     header: &Header,
@@ -133,7 +134,8 @@ pub(super) fn each_good_frame(
     readable(walk_all()).map_err(|error| durable::at(path, &error))
 }
 
-/// Takes the end of the file and a bad block for the end of what there is to read.
+/// Treats the end of the file or a bad block as the end of the data, and returns the default value
+/// for them.
 pub(super) fn readable<T: Default>(read: io::Result<T>) -> io::Result<T> {
     read.or_else(|error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof || durable::is_bad_block(&error);
@@ -193,7 +195,7 @@ impl<'h> FrameReader<'h> {
 /// A summary of a range of frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FrameSummary {
-    /// Each page that is among them, and the checksum of its last version. Sorted.
+    /// Each page in the frames, with the checksum of its last version, sorted by page number.
     pub(super) pages: Vec<(u32, u32)>,
     /// The database's page count after the last commit in the range.
     pub(super) database_pages: u32,
@@ -205,7 +207,7 @@ impl FrameSummary {
         at.ok().map(|at| self.pages[at].1)
     }
 
-    /// Adds the frames that follow.
+    /// Merges in the summary of the frames that follow.
     pub(super) fn add(&mut self, later: Self) {
         let earlier = std::mem::replace(self, later);
         let kept: Vec<_> =
@@ -217,8 +219,8 @@ impl FrameSummary {
     }
 }
 
-/// Reads zero-based frames, which must exist. One that is corrupt, or that `accepts` refuses,
-/// yields `InvalidData`.
+/// Reads a range of zero-based frames, which must exist. A frame that is corrupt, or for which
+/// `accepts` returns false, yields `InvalidData`.
 pub(super) fn read_frames(
     path: &Path,
     header: &Header,
@@ -268,7 +270,7 @@ impl Header {
         good.then_some(Self { page_bytes, salts, big_endian, sum })
     }
 
-    /// The salts as the file has them.
+    /// The salts as stored in the file.
     pub(super) fn salt_bytes(&self) -> [u8; 8] {
         (u64::from(self.salts[0]) << 32 | u64::from(self.salts[1])).to_be_bytes()
     }
@@ -283,7 +285,7 @@ pub(in crate::db) fn frame_offset(page_bytes: u32, frame: u32) -> u64 {
     HEADER_BYTES as u64 + u64::from(frame) * (FRAME_HEADER_BYTES as u64 + u64::from(page_bytes))
 }
 
-/// The zero-based frame that has the byte at `offset`.
+/// The zero-based frame that contains the byte at `offset`.
 pub(in crate::db) fn frame_at(page_bytes: u32, offset: u64) -> Option<u32> {
     let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(page_bytes);
     u32::try_from(offset.checked_sub(HEADER_BYTES as u64)? / frame_bytes).ok()
@@ -305,7 +307,7 @@ pub(super) fn checksum(big_endian: bool, bytes: &[u8], start: [u32; 2]) -> [u32;
     [first, second]
 }
 
-/// The name of a file that belongs to `path`.
+/// Appends `ending`, such as `-wal`, to a path.
 pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
     PathBuf::from([path.as_os_str(), ending.as_ref()].join("".as_ref()))
 }

@@ -1,7 +1,9 @@
-//! Reads SQLite's WAL index, the `-shm` file, and makes its header (SQLite: walformat.html, 2.1).
+//! Reads SQLite's WAL index (the `-shm` file) directly, to learn which frames the WAL holds and how
+//! many have been checkpointed. Also resets the index and builds its header (SQLite:
+//! walformat.html, 2.1).
 //!
-//! Its numbers are in the machine's byte order. No lock is taken, so nothing may commit or
-//! checkpoint meanwhile.
+//! The index uses the machine's byte order. The reads take no lock, so nothing may commit or
+//! checkpoint concurrently.
 
 use std::io;
 use std::ops::Range;
@@ -16,10 +18,10 @@ use crate::storage::durable;
 /// The index consists of blocks of this size.
 pub(in crate::db) const BLOCK_BYTES: usize = 32 << 10;
 
-/// A block begins with this many words, one for the page of each frame.
+/// A block begins with this many words, each holding the page number of a frame.
 const BLOCK_WORDS: u64 = 4096;
 
-/// The words of the first block that the two headers and the checkpoint's state take.
+/// The words at the start of the first block that hold the two headers and the checkpoint state.
 const LEADING_WORDS: u64 = 34;
 
 const HEADER_BYTES: usize = 48;
@@ -36,13 +38,13 @@ const WRITE_LOCK_AT: i32 = 120;
 /// Each process that has the index open locks this byte (os_unix.c, `UNIX_SHM_DMS`).
 const OPEN_LOCK_AT: i32 = 128;
 
-/// Whether another program has the index of this database open. This process must not have.
+/// Whether another program has the index of this database open. This process must not have it open.
 pub(super) fn is_shared(database: &Path) -> bool {
     File::open(wal::shared_memory_of(database)).is_ok_and(|it| os::is_locked(&it, OPEN_LOCK_AT))
 }
 
-/// Makes the next connection build the index anew. If another program has it open, the file stays,
-/// because that program would not see the locks on a new one.
+/// Makes the next connection rebuild the index. If another program has the file open, its headers
+/// are zeroed instead of removing it, because that program would not see the locks on a new file.
 pub(in crate::db) fn reset(database: &Path) -> io::Result<()> {
     let path = wal::shared_memory_of(database);
     if !is_shared(database) {
@@ -59,14 +61,14 @@ pub(in crate::db) fn reset(database: &Path) -> io::Result<()> {
     index.write_all_at(&[0; 2 * HEADER_BYTES], 0).map_err(at)
 }
 
-/// Where a WAL stands.
+/// The progress of a WAL and of its checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::db) struct WalPosition {
     /// Frames up to the last commit.
     pub(in crate::db) frames: u32,
-    /// How many of them the main file holds.
+    /// How many of those frames have been copied into the main file.
     pub(in crate::db) copied: u32,
-    /// They change whenever the WAL starts over.
+    /// The salts change whenever the WAL is restarted.
     pub(in crate::db) salts: [u8; 8],
 }
 
@@ -80,14 +82,14 @@ impl WalPosition {
     }
 }
 
-/// Returns how many frames the last checkpoint has set out to copy, because no reader was in the
-/// way.
+/// Returns the number of frames that the last checkpoint attempted to copy, which are those that no
+/// reader blocked.
 pub(in crate::db) fn attempted(index: &File) -> io::Result<u32> {
     let mut word = [0; 4];
     index.read_exact_at(&mut word, ATTEMPTED_AT).map(|()| u32::from_ne_bytes(word))
 }
 
-/// Returns the page of each of these frames, which count from zero.
+/// Returns the page number of each frame in a zero-based range.
 pub(in crate::db) fn pages(index: &File, frames: Range<u32>) -> io::Result<Vec<u32>> {
     let mut pages = Vec::with_capacity(frames.len());
     while pages.len() < frames.len() {
@@ -101,8 +103,8 @@ pub(in crate::db) fn pages(index: &File, frames: Range<u32>) -> io::Result<Vec<u
     Ok(pages)
 }
 
-/// Returns both copies of the header for an empty WAL. A connection that finds other salts than
-/// last time forgets its cached pages.
+/// Returns both copies of the header for an empty WAL. A connection discards its cached pages when
+/// it finds that the salts have changed.
 pub(in crate::db) fn empty_header(salts: u64) -> [[u8; HEADER_BYTES]; 2] {
     let mut header = [0; HEADER_BYTES];
     header[..4].copy_from_slice(&VERSION.to_ne_bytes());

@@ -1,7 +1,10 @@
-//! Finds out which state the WAL holds beyond the mark.
+//! Determines which database state the WAL holds beyond the frames that the checkpoint record
+//! (`Mark`) covers. Startup and `quorlited rescue` use this to recover writes that were applied
+//! after the last checkpoint.
 //!
 //! Those frames were never synced, so a power cut may leave any mix of old and new ones. A commit
-//! counts only if it gives the database checksum of a mark in `mark.spare`.
+//! therefore counts as verified only if the resulting database checksum matches one of the records
+//! that were appended to `mark.spare` at commit time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,19 +18,22 @@ use super::verify::{self, VerifiedSums};
 use super::{spare_mark, wal};
 use crate::os::fs::File;
 
-/// What the frames behind the mark hold.
+/// What the WAL frames after the checkpoint record contain.
 #[derive(Default)]
 pub(crate) struct UnmarkedFrames {
+    /// The newest state that could be verified.
     pub(crate) proved: Option<WalState>,
-    /// The last commit belongs to no known entry. It may be older or newer than the mark.
+    /// Whether the last commit matches no known entry. It may be older or newer than the record.
     pub(crate) has_unproved: bool,
 }
 
-/// A state after the mark's. Its entries were applied, and so are committed.
+/// A state that is newer than the checkpoint record. Its entries were applied, so they are
+/// committed.
 pub(crate) struct WalState {
     mark: Mark,
     checksum: DatabaseChecksum,
-    /// It has a page that is damaged in the main file. No entry can be applied to that page.
+    /// Whether the frames replace a page that is damaged in the main file. Replaying the log could
+    /// not do that, because no entry can be applied to a damaged page.
     pub(crate) covers_damage: bool,
 }
 
@@ -36,7 +42,7 @@ impl WalState {
         &self.mark.standing
     }
 
-    /// The database in this state. `recovery::finish` writes its mark.
+    /// Returns the database in this state. `recovery::finish` writes its checkpoint record.
     pub(crate) fn into_marked(self, folder: &Path) -> Marked {
         Marked::with_checksum(folder.to_owned(), self.mark, Some(self.checksum))
     }
@@ -76,7 +82,8 @@ impl UnmarkedFrames {
         Ok(Self { proved, has_unproved: last != checksum })
     }
 
-    /// Moves the mark in a scratch copy of a database's folder to the newest proved state.
+    /// Advances the checkpoint record in a temporary copy of a database directory to the newest
+    /// verified state.
     pub(crate) fn mark_in_copy(folder: &Path) -> io::Result<Self> {
         let Ok((mark, checksum @ Some(_))) = Mark::read_with_checksum(folder) else {
             return Ok(Self::default());
@@ -92,13 +99,13 @@ impl UnmarkedFrames {
     }
 }
 
-/// The database checksum from frame to frame. It begins with the mark's, so damage in a page that
-/// no frame has does not matter.
+/// Tracks the database checksum from frame to frame. It starts from the checksum in the checkpoint
+/// record, so damage to a page that no frame contains does not affect it.
 struct RunningChecksum<'a> {
     base: &'a VerifiedSums,
     written: BTreeMap<u32, u32>,
     pages: u32,
-    /// The checksum of a page of zeros, which stands for a missing page.
+    /// The checksum of a page of zeros, which represents a missing page.
     empty: u32,
     checksum: DatabaseChecksum,
 }

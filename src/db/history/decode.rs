@@ -1,4 +1,9 @@
-//! Reads the requests of a log entry: their SQL, their sender and the writer's record.
+//! Decodes the requests stored in a log entry into `LoggedStatement`s, for `history` and `revert`.
+//!
+//! Each stored request is a JSON array of *texts* (SQL strings with their parameters), which may be
+//! truncated. It is stored with its sender and with the *record*, in which the leader's writer
+//! thread has noted the outcome of each statement. Entries of releases up to 0.6.0 have no record,
+//! so `inference` derives their outcomes from the SQL.
 
 use serde_json::{Deserializer, Value};
 
@@ -8,31 +13,31 @@ use crate::command::sender::{WriteSender, find_record, split_sender};
 use crate::command::{Asked, Command, HEAD_LENGTH, Work, split_json};
 use crate::db::sql::class::StatementClass;
 
-/// Which requests to list of an entry that changed nothing.
+/// Selects the requests to list from an entry that changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Listing {
-    /// Those with a committed write.
+    /// Only requests with a committed write.
     Writes,
-    /// Also those that failed, were rolled back or only read.
+    /// Also requests that failed, were rolled back or only read.
     Attempts,
 }
 
-/// The JSON of a request, taken apart.
+/// The parsed JSON of a request.
 struct RequestTexts {
     /// The SQL of each text, and its parameters.
     texts: Vec<(String, Vec<Value>)>,
     /// The positions at which another queued request begins.
     boundaries: Vec<usize>,
-    /// Whether the last text stands for a part that the entry omits.
+    /// Whether the request is truncated, in which case the last text represents the omitted part.
     is_cut: bool,
 }
 
-/// The texts of an entry, the last one first. An entry without a write has none.
+/// Returns the texts of an entry, the last one first. An entry without a write has none.
 pub(crate) fn newest_first(index: u64, body: &[u8]) -> Vec<LoggedStatement> {
     list(index, body, Listing::Writes)
 }
 
-/// Like [`newest_first`], with a choice of the requests.
+/// Like [`newest_first`], but `listing` selects the requests.
 pub(crate) fn list(index: u64, body: &[u8], listing: Listing) -> Vec<LoggedStatement> {
     let texts = decode(index, body, listing).into_iter().flatten().rev();
     texts.filter(|text| !text.is_bookkeeping()).collect()
@@ -93,7 +98,7 @@ fn load(common: LoggedStatement, sender: WriteSender) -> LoggedStatement {
     }
 }
 
-/// Returns one request, or several for a batch of the queue.
+/// Returns the texts of one request, or of several if the payload is a batch of queued writes.
 fn decode_request(
     Asked { payload, outcomes: counts }: &Asked,
     has_records: bool,
@@ -122,7 +127,7 @@ fn decode_request(
     let run = if counts.is_empty() { usize::MAX } else { counts.len() };
     for (position, (sql, parameters)) in texts.into_iter().take(run).enumerate() {
         let (count, is_cut) = (counts.get(position).copied(), cut_position == Some(position));
-        // A failure behind the cut may have undone the statements before it.
+        // A failure in the omitted part may have rolled back the earlier statements.
         let has_rest = is_cut && !succeeded.contains(&false);
         let mark = marks.get(boundaries.partition_point(|first| *first <= position));
         let class = StatementClass::of(&sql);
@@ -132,7 +137,7 @@ fn decode_request(
             sender: mark.filter(|mark| !mark.is_empty()).map(|mark| (*mark).to_owned()),
             lacks_values: parameters.last().is_some_and(|last| last[0] == LEFT_OUT),
             rest: if has_rest { summarized(summary, position) } else { None },
-            // For other statements, SQLite repeats the count of an earlier one.
+            // For statements that change no rows, SQLite repeats the count of an earlier statement.
             rows: count.flatten().filter(|_| class.changes_rows()),
             has_failed: count == Some(None),
             is_rolled_back: undone.get(position) == Some(&true),
@@ -152,7 +157,7 @@ fn decode_request(
     requests
 }
 
-/// Moves the facts about the text at `position` out of the record.
+/// Moves the recorded facts about the text at `position` from `record` into `text`.
 fn apply_record(
     text: &mut LoggedStatement,
     class: StatementClass,
@@ -185,14 +190,16 @@ fn has_write(request: &[LoggedStatement]) -> bool {
     request.iter().any(|text| is_write(text) && !inference::fell_with_request(text, request))
 }
 
-/// One mark for each request, or none. In an entry without a record, a client's own whitespace
-/// may look like a [`REQUEST_SEPARATOR`].
+/// Splits the list into one caller id per request, or returns none if the counts differ. They can
+/// differ in an entry without a record, where a client's own whitespace may look like a
+/// [`REQUEST_SEPARATOR`].
 fn marks_of(marks: Option<&str>, requests: usize) -> Vec<&str> {
     let marks: Vec<_> = marks.iter().flat_map(|marks| marks.split(',')).collect();
     if marks.len() == requests { marks } else { Vec::new() }
 }
 
-/// The different statements of a request from the text at `position` on, without their values.
+/// Returns the distinct statements of a request from the text at `position` onwards, without their
+/// values. Returns `None` if the summary is absent or starts after `position`.
 fn summarized(summary: &[u8], position: usize) -> Option<Vec<String>> {
     let (first, all): (usize, Vec<(usize, String)>) =
         serde_json::from_slice(summary.get(1..)?).ok()?;
@@ -200,7 +207,7 @@ fn summarized(summary: &[u8], position: usize) -> Option<Vec<String>> {
     (first <= position).then(|| rest.map(|(_, sql)| sql).collect())
 }
 
-/// Splits a JSON array of statements, which may be cut short.
+/// Splits a JSON array of statements, which may be truncated.
 fn split_texts(payload: &[u8]) -> RequestTexts {
     let (mut texts, mut boundaries) = (Vec::new(), Vec::new());
     let mut rest = payload.trim_ascii_start();
@@ -225,7 +232,7 @@ fn split_texts(payload: &[u8]) -> RequestTexts {
             boundaries.push(texts.len());
         }
     }
-    // The repeat of a write with a key is recorded without statements.
+    // A repeated write with an idempotency key is logged without statements, as `[]`.
     let is_cut = !rest.starts_with(b"]") && rest != b"[]";
     if is_cut {
         let text = String::from_utf8_lossy(rest);

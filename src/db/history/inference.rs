@@ -1,8 +1,11 @@
-//! Derives from SQL text what became of a statement, where the writer's record does not say so.
+//! Infers the outcome of a logged statement from its SQL text, for `history` and `revert`.
 //!
-//! That concerns entries of releases up to 0.6.0, uploaded scripts, and the text at which a long
-//! request is cut. Where the text leaves the outcome open, the result is `Unknown`, and a revert
-//! then treats the statement as a write that it cannot replay.
+//! Normally the leader stores a record of each outcome in the log entry. There is none for entries
+//! of releases up to 0.6.0, for uploaded scripts, and for the text at which a long request is
+//! truncated. (A *text* is one SQL string of a request, and may hold several statements.)
+//!
+//! If the text does not determine the outcome, the result is `Unknown`. A revert then treats the
+//! statement as a write that it cannot replay.
 
 use std::ops::RangeInclusive;
 
@@ -15,21 +18,22 @@ use crate::db::run::fail_clause;
 use crate::db::sql::class::{self, StatementClass};
 use crate::db::sql::splitter::Splitter;
 
-/// An entry keeps the first 4 KiB of a script, and without a record only that length shows the cut.
-/// A truncated UTF-8 character becomes U+FFFD, which adds up to two bytes.
+/// An entry stores the first 4 KiB of a script. Without a record, only that length reveals the
+/// truncation. A truncated UTF-8 character becomes U+FFFD, which adds up to two bytes.
 const SCRIPT_CUT_LENGTHS: RangeInclusive<usize> = 4096..=4098;
 
 pub(super) fn is_partial(sql: &str) -> bool {
     sql.ends_with(TRUNCATED) || sql == SCRIPT || SCRIPT_CUT_LENGTHS.contains(&sql.len())
 }
 
-/// Whether nothing of a text was committed. A script runs in one transaction.
+/// Whether no part of a text was committed. That includes a failed script, because a script runs in
+/// one transaction.
 pub(super) fn is_undone_as_a_whole(text: &LoggedStatement) -> bool {
     let is_script = text.origin == Some(WriteOrigin::Script) || text.own_comment().is_some();
     text.is_rolled_back || text.has_failed && is_script
 }
 
-/// `pieces` are the statements of the text.
+/// Infers the outcome of each statement in `pieces`, which is the text split into statements.
 pub(super) fn statements<'t>(
     text: &LoggedStatement,
     pieces: &[&'t str],
@@ -39,7 +43,7 @@ pub(super) fn statements<'t>(
     let rolls_back = |sql: &&str| {
         matches!(StatementClass::of(sql), StatementClass::Rollback | StatementClass::RollbackTo)
     };
-    // Nothing says which statement failed, or how far a rollback reached.
+    // The entry does not show which statement failed, or how far a rollback reached.
     let is_uncertain = is_partial || text.has_failed || pieces.iter().any(rolls_back);
     let (is_undone, rows) = (is_undone_as_a_whole(text), text.rows.filter(|_| is_single));
     let outcome = |sql: &str| match outcome_of_write(sql, StatementClass::of(sql)) {
@@ -55,8 +59,9 @@ pub(super) fn statements<'t>(
     pieces.iter().map(|sql| ExecutedStatement { sql, outcome: outcome(sql), rows }).collect()
 }
 
-/// Whether a text without a record was undone by a failure of its request, in an entry that changed
-/// nothing. The writer omits the values of a statement that it has rolled back.
+/// Whether a text without a record was rolled back because its request failed. This applies to
+/// entries that changed nothing, and relies on the writer omitting the values of a statement that
+/// it has rolled back.
 pub(super) fn fell_with_request(text: &LoggedStatement, request: &[LoggedStatement]) -> bool {
     let request_failed = request.last().is_some_and(|last| last.has_failed);
     !text.is_recorded()
@@ -66,10 +71,10 @@ pub(super) fn fell_with_request(text: &LoggedStatement, request: &[LoggedStateme
         && Splitter::pieces(&text.sql).len() == 1
 }
 
-/// Says for each text of a request whether it is known to have been rolled back.
+/// Returns, for each text of a request, whether it is known to have been rolled back.
 pub(super) fn rolled_back(texts: &[(String, Vec<Value>)], succeeded: &[bool]) -> Vec<bool> {
     let mut undone = vec![false; texts.len()];
-    // The open savepoints, each with the position behind it. BEGIN has no name.
+    // The open savepoints, each with the position of the text that follows it. BEGIN has no name.
     let mut open: Vec<(Option<String>, usize)> = Vec::new();
     for (position, ((sql, _), is_done)) in texts.iter().zip(succeeded).enumerate() {
         let pieces = Splitter::pieces(sql);
@@ -100,7 +105,8 @@ pub(super) fn rolled_back(texts: &[(String, Vec<Value>)], succeeded: &[bool]) ->
             _ => {}
         }
     }
-    // A transaction that stays open fails the last statement. An earlier failure may have ended it.
+    // If a request leaves a transaction open, its last statement fails. However, an earlier failure
+    // may already have ended the transaction.
     let is_whole = texts.last().is_some_and(|(sql, _)| !sql.ends_with(TRUNCATED));
     if let [earlier @ .., false] = succeeded
         && is_whole
@@ -112,7 +118,7 @@ pub(super) fn rolled_back(texts: &[(String, Vec<Value>)], succeeded: &[bool]) ->
     } else if let (Some(false), Some((_, first))) = (succeeded.last(), open.first())
         && is_whole
     {
-        // The writes of such a transaction fail with it.
+        // The writes of a transaction that was left open are reported as failed too.
         for (is_undone, is_done) in undone.iter_mut().zip(succeeded).skip(*first) {
             *is_undone |= !is_done;
         }

@@ -1,4 +1,8 @@
-//! Counts the writes since the last load of a whole file, which an undo takes back.
+//! Counts the writes since an uploaded file last replaced the database (a *load*).
+//!
+//! `quorlite undo` reverts that load together with all later writes, so the user is warned how many
+//! writes would be lost. The count is built from pages of the history, newest first, until the load
+//! is found.
 
 use std::fmt;
 
@@ -10,13 +14,14 @@ use super::LoggedStatement;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct LaterWrites {
     pub(crate) count: u64,
-    /// Otherwise there may be more.
+    /// Whether the count has reached the load. Otherwise there may be more writes.
     #[serde(rename = "exact")]
     pub(crate) is_exact: bool,
 }
 
 impl LaterWrites {
-    /// Adds a page of the history, the last statement first. The count is exact at the load.
+    /// Adds a page of the history, which has the newest statement first. The count becomes exact
+    /// when the page contains the load.
     pub(crate) fn add(&mut self, changes: &[LoggedStatement]) {
         let load = changes.iter().position(LoggedStatement::is_load);
         let requests =
@@ -25,7 +30,7 @@ impl LaterWrites {
         self.is_exact = load.is_some();
     }
 
-    /// What the route and the console say.
+    /// The warning that the HTTP route and the console display.
     pub(crate) fn warning(self) -> String {
         format!(
             "This undo takes back {self}. A second undo brings back all that it takes, until \
@@ -35,7 +40,8 @@ impl LaterWrites {
 }
 
 fn has_lasted(change: &LoggedStatement) -> bool {
-    // Without a record, only the entry shows that a trigger on a view has written rows.
+    // If the request is the entry's only one, it made the entry's changes. Without the writer's
+    // record, this is the only evidence that a trigger on a view wrote rows.
     !change.is_unchanged && (change.request.is_none() || change.may_have_changed())
 }
 

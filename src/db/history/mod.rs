@@ -1,13 +1,19 @@
-//! The history of the database: the statements of each log entry, and what became of them.
+//! The history of the database: the statements in each log entry, and their outcomes.
 //!
-//! `quorlite history` prints it, and `revert` uses it to find the writes that must survive. Callers
-//! ask [`LoggedStatement`] for the facts, and never derive them from the SQL text themselves.
+//! `quorlite history` prints the history, and `revert` uses it to find the later writes that must
+//! be preserved. Next to its changed pages, an entry stores the requests that changed them. A
+//! request is a list of *texts*, and each text may hold several SQL statements. Long requests are
+//! stored truncated.
+//!
+//! The leader's writer thread also stores a *record* (`RequestRecord`) of each statement's outcome.
+//! Where there is no record, the outcome is inferred from the SQL. Callers get these facts from
+//! [`LoggedStatement`], and never derive them from the SQL text themselves.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `decode` | reads the requests of an entry, with the writer's record of each |
+//! | `decode` | decodes the requests of an entry, with the writer's record of each |
 //! | `inference` | derives the same facts for entries of releases up to 0.6.0, which have no record |
-//! | `later_writes` | counts the writes that an undo discards |
+//! | `later_writes` | counts the writes that `quorlite undo` would discard |
 
 mod decode;
 mod inference;
@@ -24,75 +30,77 @@ use super::sql::part;
 use super::sql::splitter::Splitter;
 use crate::command::record::{StatementOutcome, StatementRecord, WriteOrigin};
 
-/// Stands for the statements behind the part of a request that an entry keeps.
+/// The suffix that replaces the omitted statements of a truncated request.
 pub(crate) const TRUNCATED: &str = " -- the log keeps only the beginning of this request";
 
-/// Separates the requests in a batch of the queue. To a JSON parser it is only a comma.
+/// Separates the requests in a batch of queued writes. To a JSON parser it is only a comma.
 pub(crate) const REQUEST_SEPARATOR: &[u8] = b"\r,";
 
-/// In an array of its own, it stands for the values that an entry does not keep. No request has
-/// such a parameter, and older releases show it as one.
+/// Wrapped in an array, this string replaces the parameter values that an entry omits. No real
+/// request has such a parameter, and older releases display it as an ordinary one.
 pub(crate) const LEFT_OUT: &str = "left out";
 
-/// Stands for the statements of a load.
+/// The placeholder SQL for a load, in which an uploaded file replaced the database.
 pub(crate) const LOAD: &str = "-- a file replaced the whole database";
 
-/// Stands for a script of which the entry keeps nothing.
+/// The placeholder SQL for a script whose text is not stored in the entry.
 const SCRIPT: &str = "-- a file of SQL was run";
 
-/// A node's history from an entry backwards, the entry before that, and whether the node may have it.
+/// One page of a node's history: the statements (newest first), the index of the entry at which the
+/// next page starts, and whether the node may still have that entry.
 pub(crate) type HistoryPage = (Vec<LoggedStatement>, u64, bool);
 
-/// One text of a request, as the history lists it. It may hold several SQL statements.
+/// One SQL text of a request, as the history lists it. A text may hold several SQL statements.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LoggedStatement {
     pub(crate) entry: u64,
-    /// The number of its request, from 1, if the entry has several.
+    /// The number of the request within the entry, from 1, if the entry has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) request: Option<usize>,
-    /// The position of a request that has no number, because it is not a write.
+    /// The position of the request in its entry, if it has no number because it is not a write.
     #[serde(skip)]
     pub(crate) attempt: Option<usize>,
     pub(crate) unix_ms: i64,
-    /// `None` if the entry has no record.
+    /// The source of the write, or `None` if the entry has no record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<WriteOrigin>,
-    /// What became of each SQL statement, if the record says so. Use [`Self::statements`].
+    /// The recorded outcome of each SQL statement, if any. Use [`Self::statements`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) outcomes: Vec<StatementRecord>,
-    /// Whether the entry keeps only the beginning. Use [`Self::is_partial`].
+    /// Whether the entry stores only the beginning of the text. Use [`Self::is_partial`].
     #[serde(rename = "cut", skip_serializing_if = "Not::not")]
     pub(crate) is_cut: bool,
     pub(crate) user: Option<String>,
-    /// Whether the command `quorlite` has sent it without a user.
+    /// Whether the `quorlite` command sent the request without a user name.
     #[serde(rename = "by_client", skip_serializing_if = "Not::not")]
     pub(crate) is_by_client: bool,
-    /// The mark of the process that has sent it.
+    /// The caller id of the process that sent the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sender: Option<String>,
     pub(crate) sql: String,
     #[serde(deserialize_with = "list_or_text")]
     pub(crate) parameters: Vec<Value>,
-    /// Whether its parameters end with [`LEFT_OUT`].
+    /// Whether values were omitted, in which case the parameters end with [`LEFT_OUT`].
     #[serde(rename = "left_out", skip_serializing_if = "Not::not")]
     pub(crate) lacks_values: bool,
-    /// The different statements behind the cut of a long request, without their values.
+    /// The distinct statements in the omitted part of a truncated request, without their values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rest: Option<Vec<String>>,
-    /// Whether it was made of another's `rest`.
+    /// Whether this statement was built from the `rest` of another statement.
     #[serde(skip)]
     pub(crate) is_summarized: bool,
-    /// `None` if it has failed, or if SQLite counts no rows for its kind.
+    /// The number of changed rows. `None` if the text failed, or if SQLite counts no rows for its
+    /// kind of statement.
     pub(crate) rows: Option<u64>,
     #[serde(rename = "failed")]
     pub(crate) has_failed: bool,
     #[serde(rename = "rolled_back", skip_serializing_if = "Not::not")]
     pub(crate) is_rolled_back: bool,
-    /// Whether the writes of its entry have left every byte as it was.
+    /// Whether the entry's writes left every byte of the database unchanged.
     #[serde(rename = "unchanged", skip_serializing_if = "Not::not")]
     pub(crate) is_unchanged: bool,
-    /// The keys of a newer release, which `--json` passes on.
+    /// JSON keys added by a newer release, which `--json` passes through.
     #[serde(flatten)]
     pub(crate) unknown: Map<String, Value>,
 }
@@ -102,12 +110,13 @@ pub(crate) struct LoggedStatement {
 pub(crate) struct ExecutedStatement<'t> {
     pub(crate) sql: &'t str,
     pub(crate) outcome: StatementOutcome,
-    /// The rows that it counted, if that is known.
+    /// The number of rows that the statement changed, if known.
     pub(crate) rows: Option<u64>,
 }
 
 impl LoggedStatement {
-    /// Takes the place of the entries that an archive lacks. It looks like a request that is cut.
+    /// A placeholder for entries that are missing from an archive. It looks like a truncated
+    /// request.
     pub(crate) fn gap() -> Self {
         Self { sql: TRUNCATED.to_owned(), ..Self::default() }
     }
@@ -120,35 +129,35 @@ impl LoggedStatement {
         (self.entry, self.request, self.attempt) == (other.entry, other.request, other.attempt)
     }
 
-    /// Its parameters as JSON.
+    /// The parameters as JSON.
     pub(crate) fn parameters_text(&self) -> String {
         serde_json::to_string(&self.parameters).expect("they were read from JSON")
     }
 
-    /// Whether the writer recorded its facts. Otherwise they are inferred from the SQL.
+    /// Whether the entry has the writer's record. Otherwise the facts are inferred from the SQL.
     pub(crate) fn is_recorded(&self) -> bool {
         self.origin.is_some()
     }
 
-    /// Whether it may stand for more statements than it shows. A search must list it, or it would
-    /// point to an older statement than the one that is sought.
+    /// Whether the text may represent more statements than it shows. A search must list such a
+    /// text, because it could otherwise report an older statement than the one that is sought.
     pub(crate) fn is_partial(&self) -> bool {
         if self.is_recorded() { self.is_cut } else { inference::is_partial(&self.sql) }
     }
 
-    /// Whether it stands for a file that replaced the database.
+    /// Whether this is the placeholder for a file that replaced the database.
     pub(crate) fn is_load(&self) -> bool {
         self.sql == LOAD && self.origin.is_none_or(|origin| origin == WriteOrigin::File)
     }
 
-    /// The comment that identifies the script of a revert, or of a restore of tables. The same
-    /// words in an ordinary request are only a comment.
+    /// The comment that identifies the script of a revert, or of a restore of tables. Returns
+    /// `None` for an ordinary request, even if it contains the same comment.
     pub(crate) fn own_comment(&self) -> Option<&str> {
         let may_be_script = self.origin.is_none_or(|origin| origin == WriteOrigin::Script);
         part::own_comment(&self.sql).filter(|_| may_be_script)
     }
 
-    /// Its SQL statements in order, each with its outcome.
+    /// The SQL statements of the text in order, each with its outcome.
     pub(crate) fn statements(&self) -> Vec<ExecutedStatement<'_>> {
         let pieces = Splitter::pieces(&self.sql);
         // The record of a text ends with the statement that failed.
@@ -167,8 +176,9 @@ impl LoggedStatement {
         pieces.into_iter().zip(records).map(statement).collect()
     }
 
-    /// Whether one of its statements has such an outcome. A missing part counts as unknown, and so
-    /// does the script of a revert or a restore, which writes through temporary tables.
+    /// Whether the outcome of any statement satisfies `is_wanted`. An omitted part counts as
+    /// `Unknown`, and so does the script of a revert or a restore, which writes through temporary
+    /// tables.
     pub(crate) fn has_outcome(&self, is_wanted: impl Fn(StatementOutcome) -> bool) -> bool {
         if self.outcomes.is_empty() {
             let lacks_part = (self.is_partial() || self.own_comment().is_some())
@@ -180,12 +190,12 @@ impl LoggedStatement {
         }
     }
 
-    /// Whether it may have changed a row or a definition for good.
+    /// Whether the text may have made a committed change to a row or to the schema.
     pub(crate) fn may_have_changed(&self) -> bool {
         self.has_outcome(StatementOutcome::may_have_changed)
     }
 
-    /// Whether it is a statement with which `import --follow` notes its progress.
+    /// Whether this is one of the statements with which `import --follow` records its progress.
     pub(crate) fn is_bookkeeping(&self) -> bool {
         let sql = self.sql.as_str();
         let is_of_keys = BOOKKEEPING.iter().any(|start| sql.starts_with(start));
@@ -193,7 +203,8 @@ impl LoggedStatement {
     }
 }
 
-/// `/db/archive` gives the list as text.
+/// Deserialises a list that is either a JSON array or, as `/db/archive` returns it, a string
+/// containing one.
 fn list_or_text<'de, D: de::Deserializer<'de>>(from: D) -> Result<Vec<Value>, D::Error> {
     let list = match Value::deserialize(from)? {
         Value::String(text) => serde_json::from_str(&text),
@@ -202,10 +213,12 @@ fn list_or_text<'de, D: de::Deserializer<'de>>(from: D) -> Result<Vec<Value>, D:
     list.map_err(de::Error::custom)
 }
 
-/// What `import --follow` sends with a key, so that the table of keys exists.
+/// The statement that `import --follow` sends with an idempotency key, so that the table of keys is
+/// created.
 pub(crate) const IMPORT_START: &str = "SELECT NULL AS quorlite_import";
 
-/// How its other statements begin. These parts have no value, because an entry may leave those out.
+/// The prefixes of the other statements that `import --follow` sends. They contain no values,
+/// because an entry may omit values.
 const BOOKKEEPING: [&str; 5] = [
     "INSERT INTO quorlite_keys(user, key, at, request, answer) VALUES(",
     "INSERT INTO quorlite_keys(key) SELECT NULL WHERE NOT EXISTS(",
@@ -214,7 +227,8 @@ const BOOKKEEPING: [&str; 5] = [
     "UPDATE quorlite_keys SET at = unixepoch(), place = ",
 ];
 
-/// Notices a statement that has changed nothing once more. Those of a poller would fill any list.
+/// Detects repeats of a statement that changed nothing, so that a polling client does not flood a
+/// listing.
 #[derive(Debug, Default)]
 pub(crate) struct RepeatFilter(BTreeSet<(String, String)>);
 
@@ -224,7 +238,8 @@ impl RepeatFilter {
     }
 }
 
-/// Whether a change was made after `entry`, and not later than `time`.
+/// Whether the statement's entry changed the database, comes after `entry` and is not later than
+/// `time` (Unix milliseconds).
 pub(crate) fn is_between(change: &LoggedStatement, entry: u64, time: i64) -> bool {
     !change.is_unchanged && change.entry > entry && change.unix_ms <= time
 }

@@ -1,4 +1,8 @@
-//! Creates, renames and merges the tables of keys.
+//! Creates, renames and merges the tables of idempotency keys.
+//!
+//! The table has one of three names (see `db::keys`), and loading an SQL dump can add a second
+//! table. `gather` restores the normal state of one table with the wanted name. It renames by
+//! editing `sqlite_schema`, because SQLite reserves the hidden name and refuses it in ALTER TABLE.
 
 use rusqlite::{Connection, Result};
 
@@ -8,7 +12,7 @@ use crate::db::locks;
 use crate::db::run::authorizer::Authorizer;
 use crate::db::run::schema;
 
-/// Whether `wanted` is the only table with one of our names. This reads no page.
+/// Whether `wanted` exists and no other table has one of the three names. This reads no page.
 fn is_only(connection: &Connection, wanted: &str) -> Result<bool> {
     NAMES.into_iter().try_fold(true, |is_only, name| {
         Ok(is_only && connection.table_exists(Some("main"), name)? == (name == wanted))
@@ -21,7 +25,8 @@ pub(in crate::db) fn has_user_tables(connection: &Connection) -> Result<bool> {
     connection.prepare(sql)?.exists([definition(PLAIN), definition(SPARE), locks::definition()])
 }
 
-/// The writes of these keys have gone with the user's tables, so they must be able to run again.
+/// Deletes all keys. Called when the user's tables are gone, because the writes that the keys
+/// protected are gone too and must be able to run again.
 pub(in crate::db) fn forget_all(connection: &Connection) -> Result<()> {
     let empty = |name| connection.execute_batch(&format!("DELETE FROM main.{name}"));
     tables(connection)?.into_iter().try_for_each(empty)
@@ -32,7 +37,8 @@ pub(super) fn is_taken(connection: &Connection, name: &str) -> Result<bool> {
     connection.prepare(sql)?.exists([name])
 }
 
-/// Puts all keys into one table, which it creates if there is none, and returns its name.
+/// Moves all keys into one table, which is created if necessary, and returns the table's name. That
+/// is `wanted`, unless a user's schema object depends on the plain name.
 pub(in crate::db) fn gather(
     connection: &Connection,
     authorizer: &Authorizer,
@@ -80,7 +86,8 @@ fn has_dependents(connection: &Connection) -> Result<bool> {
     connection.prepare(&format!("{sql} ({})", names_sql()))?.exists([PLAIN])
 }
 
-/// Only a dump makes a second table, so this costs no more than running that dump.
+/// Moves the keys of `from` into `to`, and drops `from`. Only a dump creates a second table, so
+/// this costs no more than running that dump.
 fn merge(connection: &Connection, from: &str, to: &str) -> Result<()> {
     let sql = format!(
         "SELECT (SELECT ifnull(max(place), 0) FROM main.{to}) - ifnull(min(place), 0) + 1 \
@@ -94,7 +101,8 @@ fn merge(connection: &Connection, from: &str, to: &str) -> Result<()> {
     ))
 }
 
-/// ALTER TABLE refuses the hidden name, and fails if any view of the user's is broken.
+/// Returns SQL that renames a table by editing the schema. ALTER TABLE is not used, because it
+/// refuses the hidden name and fails if any of the user's views is broken.
 fn renaming(from: &str, to: &str, version: i32) -> String {
     format!(
         "UPDATE main.sqlite_schema SET name = replace(name, '{from}', '{to}'), tbl_name = '{to}', \

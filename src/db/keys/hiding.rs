@@ -1,9 +1,11 @@
-//! What user SQL sees of the table of keys.
+//! Hides the table of idempotency keys from user SQL, by rewriting statements as they are compiled.
 //!
-//! No name hides a table from all schema tools, because Prisma and Django skip only fixed names. So
-//! a query of the schema table gets a common table expression of that name, without our rows.
+//! No table name is ignored by all schema tools, because Prisma and Django skip only fixed names. A
+//! query of the schema table is therefore prefixed with common table expressions that shadow
+//! `sqlite_master` and `sqlite_schema`, and that omit the rows of Quorlite's own tables.
 //!
-//! Release 0.4.0 has documented the plain name, so that still reaches the rows.
+//! Release 0.4.0 documented the table under its plain name, `quorlite_keys`. A statement that uses
+//! this name is rewritten to use the hidden name, so that it still works.
 
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Result};
@@ -15,7 +17,7 @@ use crate::db::sql::queries::SCHEMA_SQL;
 use crate::db::sql::scan::contains;
 use crate::db::sql::table_names::{is_named, renamed};
 
-/// Compiles one statement of user SQL with `prepare`.
+/// Compiles one statement of user SQL with `prepare`, after rewriting it if necessary.
 pub(in crate::db) fn compile<T>(
     connection: &Connection,
     sql: &str,
@@ -24,7 +26,8 @@ pub(in crate::db) fn compile<T>(
     let renamed = with_hidden_name(connection, sql)?;
     let sql = renamed.as_deref().unwrap_or(sql);
     match without_keys(sql).map(|filtered| prepare(&filtered)) {
-        // A mistake is reported for the user's own text.
+        // After an SQL error, compile the text without the filter, so that the message refers to
+        // the user's SQL.
         Some(Err(rusqlite::Error::SqlInputError { .. })) | None => prepare(sql),
         Some(Err(error)) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::Unknown) => {
             prepare(sql)
@@ -33,12 +36,14 @@ pub(in crate::db) fn compile<T>(
     }
 }
 
-/// Such a statement must not be cached, because the name may come to mean another table.
+/// Whether the SQL contains the plain name. Such a statement must not be cached, because the name
+/// may later refer to another table.
 pub(in crate::db) fn may_have_plain_name(sql: &str) -> bool {
     contains(sql, PLAIN)
 }
 
-/// Replaces the plain name if the statement takes it for a table that has the hidden name now.
+/// Returns the SQL with the plain name replaced, if the statement refers to a table of that name
+/// and the table now has the hidden name.
 fn with_hidden_name(connection: &Connection, sql: &str) -> Result<Option<String>> {
     use StatementClass::{Change, Insert, Query};
     if !may_have_plain_name(sql) || !matches!(StatementClass::of(sql), Query | Insert | Change) {
@@ -56,7 +61,8 @@ fn with_hidden_name(connection: &Connection, sql: &str) -> Result<Option<String>
     Ok(Some(renamed(sql, PLAIN, HIDDEN)))
 }
 
-/// Returns `None` unless it is a query that may read the schema table.
+/// Returns the query rewritten to use a filtered schema table. Returns `None` if the statement is
+/// not a query that may read the schema table, or must not be rewritten.
 fn without_keys(sql: &str) -> Option<String> {
     let may_read = || contains(sql, "qlite_master") || contains(sql, "qlite_schema");
     // After a restore, the client of 0.4.0 compares the result of `SCHEMA_SQL` with its file.
@@ -68,7 +74,8 @@ fn without_keys(sql: &str) -> Option<String> {
     let ids = ["rowid", "oid", "_rowid_"].into_iter().filter(has);
     let ids: String = ids.flat_map(|name| [", rowid AS ", name]).collect();
     let mut pairs = tokens.clone().zip(tokens.clone().skip(1));
-    // The row ids become columns, which a star would show and a natural join would compare.
+    // The filter exposes row ids as ordinary columns, which `*` would return and a natural join
+    // would compare.
     let takes_all_columns = |(before, it): (Token<'_>, Token<'_>)| {
         it.is_word("NATURAL") || (it.is_sign("*") && !before.is_sign("("))
     };

@@ -1,13 +1,18 @@
-//! The table of the idempotency keys, which is in the database file but is not the user's.
+//! The table of idempotency keys, which lets a client retry a write without running it twice.
 //!
-//! | name | where |
+//! The table is stored in the database file, but does not belong to the user. This module manages
+//! its name and hides it from user SQL; `write::idempotency` reads and writes the rows. The table
+//! can have three names:
+//!
+//! | name | when it is used |
 //! |---|---|
-//! | [`HIDDEN`] | once the cluster state has begun; SQLite refuses to drop or alter it |
-//! | [`PLAIN`] | before that, because a node of 0.4.0 may lead; and in dumps |
+//! | [`HIDDEN`] | once the cluster state (the replicated settings) is enabled |
+//! | [`PLAIN`] | before that, because a node of 0.4.0 may become leader; and in dumps |
 //! | [`SPARE`] | in a dump that has a user's own table with the plain name |
 //!
-//! A table counts as ours by its name and its definition. A key is looked for under all names, so
-//! it does not matter when the table is renamed. `write::idempotency` reads and writes the rows.
+//! SQLite refuses to drop or alter the table under its hidden name. A table is recognised as a
+//! table of keys by both its name and its definition. A key is looked up under all names, so it
+//! does not matter when the table is renamed.
 
 pub(super) mod gathering;
 pub(super) mod hiding;
@@ -20,21 +25,25 @@ pub(crate) const PLAIN: &str = "quorlite_keys";
 pub(super) const SPARE: &str = "quorlite_keys_of_dump";
 pub(super) const NAMES: [&str; 3] = [HIDDEN, PLAIN, SPARE];
 
-/// `place` rises by the slots of each row, so the first and the last row give the table's size.
-/// Stored tables are recognised by this text, so it never changes.
+/// The columns of the table. Each row advances `place` by its size in slots (fixed-size units of
+/// the stored response), so the first and the last row yield the table's size. Stored tables are
+/// recognised by this text, so it must never change.
 const COLUMNS: &str = "(place INTEGER PRIMARY KEY, user TEXT NOT NULL, key TEXT NOT NULL, \
     at INTEGER NOT NULL, request BLOB NOT NULL, answer TEXT NOT NULL, UNIQUE(user, key))";
 
-/// Every node must give the same answer, and one of 0.4.0 counts the table with the plain name.
+/// A query for whether the database is empty. It ignores only the hidden name, because all nodes
+/// must agree and a node of 0.4.0 counts a table with the plain name.
 pub(crate) const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema \
     WHERE tbl_name IS NOT 'sqlite_quorlite_keys')";
 
-/// What the running request or transaction has to know if it turns out to be a dump.
+/// State that the running request or transaction needs in case it is loading an SQL dump.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DumpProgress {
-    /// Whether its keys are yet to replace ours. `None` before its first CREATE.
+    /// Whether the dump's keys must still replace the existing keys. `None` before the first
+    /// CREATE.
     replaces_keys: Option<bool>,
-    /// Whether our keys must get the plain name back at its end.
+    /// Whether the existing table gave up the plain name to the dump, and must get it back at the
+    /// end of the request or transaction.
     pub(super) has_taken_plain_name: bool,
 }
 
@@ -56,7 +65,8 @@ fn names_sql() -> String {
     )
 }
 
-/// The condition that a row of `sqlite_schema` belongs to no table of keys or locks.
+/// An SQL condition that selects the user's rows of `sqlite_schema`, by excluding the tables of
+/// keys and locks.
 pub(crate) fn is_of_user_sql() -> String {
     format!("tbl_name NOT IN ({} UNION ALL {})", names_sql(), super::locks::stored_sql())
 }

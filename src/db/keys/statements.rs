@@ -1,4 +1,11 @@
-//! Prepares the table of keys for a CREATE that wants its plain name, or refers to it.
+//! Renames the table of idempotency keys before a user's CREATE statement that involves it.
+//!
+//! The table has either a plain name (`quorlite_keys`) or a hidden one. There are two cases:
+//!
+//! * An SQL dump creates its own table of keys. The existing table gets the hidden name, so that
+//!   the plain name is free. If the database had no user tables, the existing keys are deleted.
+//! * A new schema object, such as an index or a view, refers to the plain name. The table gets that
+//!   name back.
 
 use rusqlite::{Error, Result, ffi};
 
@@ -13,7 +20,8 @@ const NAME_NEEDED: &str = "table quorlite_keys already exists, and cannot make r
     of this dump while an index, a view, a trigger or a table of yours names it: drop that first";
 
 impl Executor<'_> {
-    /// Call it before each statement of a write.
+    /// Renames the table of keys if `sql` requires it. Must be called before each statement of a
+    /// write.
     pub(in crate::db) fn arrange_keys(&self, sql: &str) -> Result<()> {
         if StatementClass::of(sql) != StatementClass::Create {
             return Ok(());
@@ -38,7 +46,8 @@ impl Executor<'_> {
             && !is_taken(connection, PLAIN)?
             && is_taken(connection, HIDDEN)?
         {
-            // The schema keeps the text, which must also work in a dump.
+            // Rename the table instead of rewriting the statement, because the schema stores the
+            // statement's text, which must also work in a dump.
             gather(connection, authorizer, PLAIN)?;
         }
         connection.dump.set(dump);

@@ -1,12 +1,13 @@
-//! What only log format 1 needs. Release 0.1.0 logged SQL, and every node ran it.
+//! Support for log format 1. Release 0.1.0 logged SQL instead of changed pages, and every node ran
+//! that SQL.
 //!
-//! Old logs must replay, and a cluster logs SQL during a rolling upgrade from that release. Code
-//! outside this folder asks `is_legacy` where it must differ.
+//! Old logs must still replay, and a cluster logs SQL during a rolling upgrade from that release.
+//! Code outside this module checks `is_legacy` where its behaviour must differ.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `rules` | the settings and refusals under which the release ran SQL |
-//! | `replay` | applying entries that hold SQL, and the entry that switches to pages |
+//! | `rules` | the settings and restrictions under which release 0.1.0 ran SQL |
+//! | `replay` | applies entries that hold SQL, and the entry that switches to pages |
 
 mod replay;
 pub(super) mod rules;

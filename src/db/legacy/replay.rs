@@ -1,7 +1,10 @@
-//! Applies log entries that hold SQL, and the entry that starts page replication.
+//! Applies log entries that hold SQL, as release 0.1.0 wrote them, and the entry that switches the
+//! cluster to page replication.
 //!
-//! The SQL runs in a draft, whose changes go straight to the database. Nodes that ran the same SQL
-//! have equal rows but may have different pages, so each such entry ends the chain of checksums.
+//! The SQL runs in a draft (a copy-on-write overlay of the database), whose changes are then
+//! written directly to the database. Nodes that ran the same SQL have equal rows but may have
+//! different pages. Each such entry therefore ends the checksum chain, with which nodes verify that
+//! their pages are identical.
 
 use std::path::Path;
 
@@ -41,7 +44,7 @@ impl StateMachine {
             return self.apply(&tasks[..applied.len()]);
         }
         self.write_draft(tasks.last().map(|task| task.id.index))?;
-        // Update the standing now, because a checkpoint or backup may come next.
+        // Update the applied state now, because a checkpoint or backup may come next.
         if let (Some(task), Some(last)) = (tasks.last(), applied.last()) {
             self.standing.settings.foreign_keys = last.foreign_keys;
             self.standing.chain = None;
@@ -76,7 +79,9 @@ impl StateMachine {
         self.base.sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
     }
 
-    /// Starts page replication if the database matches the leader's. An error changes nothing.
+    /// Starts page replication if the database matches the leader's. `changed` is the index of the
+    /// last entry that changed the leader's database, and `sum` is the leader's result of
+    /// `sum_pages`. An error changes nothing.
     ///
     /// # Panics
     /// As for [`Self::apply`].
@@ -99,16 +104,15 @@ impl StateMachine {
         Ok(written)
     }
 
-    /// Returns a draft with no pending batches, for running the SQL of a log entry under the
-    /// rules of the release that wrote such entries.
+    /// Returns a draft with no pending batches, which runs SQL under the rules of release 0.1.0.
     fn drafting_for_replay(&mut self) -> Result<&mut OpenDraft, Fault> {
         self.drafting
             .take_if(|drafting| !drafting.is_legacy() || !os::lock(&drafting.draft).is_caught_up());
         self.drafting_at(|files, _| WriteDestination::Legacy(files))
     }
 
-    /// Writes the draft's changes straight to the database, after running the SQL of entries up to
-    /// the index `change`.
+    /// Writes the draft's changes directly to the database. `change` is the index of the last entry
+    /// whose SQL has run in the draft.
     pub(in crate::db) fn write_draft(&mut self, change: Option<u64>) -> Result<(), Fault> {
         let (changes, step, _) = self.take_changes(DraftPart::All)?;
         let changed = StepChanges { changes: &mut changes.reader(), step, change };

@@ -1,7 +1,8 @@
-//! The rules under which release 0.1.0 ran SQL.
+//! The connection settings and restrictions under which release 0.1.0 ran SQL.
 //!
-//! A log entry that holds SQL must have the same effect on every node and at every replay. If the
-//! release refused a statement, it must fail here too. These rules therefore never change.
+//! That release logged SQL instead of changed pages. Such a log entry must have the same effect on
+//! every node and at every replay, so a statement that 0.1.0 refused must fail here too. These
+//! rules must therefore never change.
 
 use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
@@ -45,7 +46,7 @@ const PRAGMAS_READ: &str = "auto_vacuum automatic_index busy_timeout cache_size 
     schema_version secure_delete synchronous temp_store threads trusted_schema wal_autocheckpoint \
     writable_schema";
 
-/// Gives a connection the settings of the release.
+/// Applies the settings of release 0.1.0 to a connection.
 pub(in crate::db) fn configure(connection: &Connection) -> Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
@@ -56,7 +57,7 @@ pub(in crate::db) fn configure(connection: &Connection) -> Result<()> {
     connection.pragma_update(None, "recursive_triggers", true)
 }
 
-/// Whether the release refused an action that is allowed today.
+/// Whether release 0.1.0 refused an action that is allowed today.
 pub(in crate::db) fn refuses(context: &AuthContext<'_>) -> bool {
     match context.action {
         AuthAction::Pragma { pragma_name, pragma_value } => {
@@ -78,7 +79,8 @@ pub(in crate::db) fn refuses(context: &AuthContext<'_>) -> bool {
     }
 }
 
-/// Makes `total_changes()` fail when it is called. It counts from the start of the node.
+/// Makes calls of `total_changes()` fail, because it counts from the node's start and so differs
+/// between nodes.
 pub(in crate::db) fn refuse_total_changes(connection: &Connection) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     connection.create_scalar_function("total_changes", 0, flags, |_| -> Result<i64> {
@@ -86,7 +88,7 @@ pub(in crate::db) fn refuse_total_changes(connection: &Connection) -> Result<()>
     })
 }
 
-/// Classifies a statement of a script as the release did.
+/// Classifies a statement of a script as release 0.1.0 did.
 pub(in crate::db) fn part_of(sql: &str) -> ScriptStatement {
     let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {

@@ -1,19 +1,24 @@
-//! The locks of `quorlite lock`. They are records of the cluster state, and SQL sees them as the
-//! table `quorlite_locks`. So the clients of all releases send the same statements.
+//! The distributed locks of `quorlite lock`, presented to SQL as the table `quorlite_locks`.
 //!
-//! Release 0.4.0 stored that table in the database, and so does a cluster whose state has not
-//! begun. The first lock request afterwards *moves* the locks: one entry puts the stored rows into
-//! the state. From then on a stored table with a column `fence` is *outdated*. Only a backup
-//! brings one back. Queries are led past it, and no other SQL may read it. The next write drops it
-//! before it runs, unless it is the user's.
+//! Locks are records in the cluster state (a small replicated map outside the database). They
+//! appear as a table so that clients of all releases can send the same statements. Each lock has a
+//! *fence*, a number that rises with each acquisition. A *fenced write* checks that number to
+//! verify that its sender still holds the lock.
+//!
+//! Release 0.4.0 kept the locks in a real table, the *stored table*, and so does a cluster that has
+//! not yet enabled the cluster state. The first lock request after it is enabled *moves* the locks:
+//! one log entry copies the stored rows into the state. From then on, a stored table with a column
+//! `fence` is *outdated*, and only restoring a backup brings one back. Queries are redirected to
+//! the cluster's locks, and no other SQL may read the outdated table. The next write drops it
+//! before running, unless the table belongs to the user.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `records` | the records, and which of them are kept |
+//! | `records` | the lock records, and the rules for pruning them |
 //! | `requests` | runs a request that writes locks |
-//! | `statements` | leads other SQL past a stored table |
-//! | `view` | what all other SQL sees of them |
-//! | `virtual_table` | the table through which it reads them |
+//! | `statements` | keeps other SQL from using an outdated stored table |
+//! | `view` | the locks as one connection sees them |
+//! | `virtual_table` | the read-only table through which SQL reads the locks |
 
 mod records;
 mod requests;
@@ -35,19 +40,19 @@ pub(crate) use virtual_table::SeenLocks;
 
 pub(crate) const NAME: &str = "quorlite_locks";
 
-/// The client sends this before it takes a lock. Its requests and stored tables are recognised by
-/// this text, so it never changes.
+/// The client sends this statement before it acquires a lock. Lock requests and stored tables are
+/// recognised by this text, so it must never change.
 pub(crate) const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorlite_locks(name TEXT PRIMARY KEY, \
     holder TEXT, token TEXT NOT NULL, fence INTEGER NOT NULL, lease INTEGER NOT NULL, \
     renewed INTEGER NOT NULL, kept_until INTEGER NOT NULL) WITHOUT ROWID";
 
-/// [`CREATE`] as the schema keeps it.
+/// [`CREATE`] as `sqlite_schema` stores it.
 pub(super) fn definition() -> String {
     CREATE.replace("IF NOT EXISTS ", "")
 }
 
-/// A query for the name of the stored table, if it is ours. An index, a trigger or a foreign key of
-/// the user's makes it the user's.
+/// A query that returns the name of the stored table if Quorlite owns it. The table counts as the
+/// user's if the user has added an index or a trigger to it, or a foreign key that refers to it.
 pub(super) fn stored_sql() -> String {
     format!(
         "SELECT name FROM main.sqlite_schema WHERE name = '{NAME}' AND sql = '{}' AND NOT EXISTS(\
@@ -57,8 +62,8 @@ pub(super) fn stored_sql() -> String {
     )
 }
 
-/// A query with no row if no table or view has the name. Otherwise it says whether that is ours,
-/// and whether it [`has_fences`].
+/// A query that returns no row if no table or view is called `quorlite_locks`. Otherwise its two
+/// columns report whether Quorlite owns that table, and whether it [`has_fences`].
 pub(crate) fn is_ours_sql() -> String {
     format!(
         "SELECT EXISTS({}), iif(rootpage, \
@@ -68,7 +73,8 @@ pub(crate) fn is_ours_sql() -> String {
     )
 }
 
-/// Whether a fenced write could take a stored table for the locks. This reads no page.
+/// Whether there is a stored table with a column `fence`, which a fenced write could mistake for
+/// the locks. This reads no page.
 fn has_fences(connection: &Connection) -> rusqlite::Result<bool> {
     connection.column_exists(Some("main"), NAME, "fence")
 }
@@ -90,5 +96,6 @@ pub(crate) fn is_lock_sql(sql: &str) -> bool {
     contains(sql, NAME) && (sql == CREATE || Splitter::pieces(sql).iter().all(writes_locks))
 }
 
-/// As many as in `INSERT OR REPLACE INTO main.quorlite_locks`. The rest of a statement may be huge.
+/// The number of tokens in `INSERT OR REPLACE INTO main.quorlite_locks`. Only these are read,
+/// because the rest of a statement may be huge.
 const TOKENS_TO_TARGET: usize = 7;

@@ -1,4 +1,12 @@
-//! The records of the locks, and which of them are kept. Times are Unix milliseconds.
+//! Stores the locks of `quorlite lock` as records in the cluster state (a small replicated map
+//! outside the database).
+//!
+//! Space in the state is limited, so old released locks are pruned. Each lock has a *fence*, a
+//! number that rises with each acquisition and that writes can check. Fences must keep rising even
+//! after a lock's record is removed, so the state also stores the *floor*, the highest fence of any
+//! removed lock.
+//!
+//! Times are Unix milliseconds.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,23 +16,26 @@ use serde_json::json;
 
 use crate::settings::{ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX};
 
-/// The other half of the state stays for users, targets and settings.
+/// The size limit for all locks. The other half of the state is reserved for users, backup targets
+/// and settings.
 pub(super) const LOCK_BYTES_MAX: usize = STATE_BYTES_MAX / 2;
 
-/// Released locks that keep their rows, so that a fenced write that was queued still passes.
+/// How many released locks keep their rows, so that a queued write that checks a fence still
+/// succeeds.
 const RELEASED_MAX: usize = 64;
 
-/// Only the clock tells that a holder has vanished. So its lock gives up its room no earlier than a
-/// day after its lease, which is more than a wrong time zone.
+/// How long after the end of its lease a lock may be pruned. Only the clock indicates that the
+/// holder has vanished, so this is a day, which exceeds the error of a wrong time zone.
 const ABANDONED_AFTER_MS: i64 = 24 * 3600 * 1000;
 
-/// A fence that was set by hand must leave room for those of all later locks.
+/// The upper limit of the floor, so that a huge fence that was set by hand leaves enough numbers
+/// for all later locks.
 const FLOOR_MAX: i64 = i64::MAX / 2;
 
 /// A row of `quorlite_locks`, without its name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lock {
-    /// `None` after a release.
+    /// `None` once the lock has been released.
     pub(super) holder: Option<String>,
     pub(super) token: String,
     pub(super) fence: i64,
@@ -48,11 +59,12 @@ impl Lock {
     }
 }
 
-/// The one record that exists from the move on. Its name is empty.
+/// A single record, with an empty name, that exists once the locks have moved from a database table
+/// into the cluster state.
 #[derive(Serialize, Deserialize)]
 struct LockSummary {
     moved_at: i64,
-    /// No lock that has lost its row had a higher fence.
+    /// The highest fence of any lock whose row has been removed.
     floor: i64,
 }
 
@@ -60,7 +72,7 @@ impl Record for LockSummary {
     const KIND: &'static str = LOCK_KINDS[1];
 }
 
-/// When the locks have moved into the state, if they have.
+/// The time at which the locks moved from a database table into the cluster state, if they have.
 pub(crate) fn moved_at(state: &ClusterState) -> Option<i64> {
     state.get::<LockSummary>("").map(|summary| summary.moved_at)
 }
@@ -91,7 +103,8 @@ impl LockSet {
         Self { rows: state.all(), floor }
     }
 
-    /// Returns the state with these locks in place of its own, and without those that may go.
+    /// Prunes these locks, and returns a copy of `before` in which they replace the previous locks.
+    /// Fails if they have grown and no longer fit.
     pub(super) fn put_into(
         mut self,
         before: &ClusterState,

@@ -1,4 +1,12 @@
-//! Runs a lock request on a table in memory, which is filled from the state and read back.
+//! Runs lock requests, which are requests that only write to `quorlite_locks`, on the leader's
+//! writer thread.
+//!
+//! Locks are records in the cluster state (a small replicated map outside the database), but
+//! clients change them with SQL. Each request therefore runs on an in-memory table that is filled
+//! from the state, and the resulting rows are read back into a new state.
+//!
+//! Release 0.4.0 kept the locks in a real table, the *stored table*. The first lock request moves
+//! its rows into the state, and the next write drops the table. See `db::locks`.
 
 use rusqlite::{Connection, OptionalExtension as _, Row, params};
 
@@ -16,18 +24,19 @@ use crate::memory::MemoryJob;
 use crate::raft::EntryId;
 use crate::settings::ClusterState;
 
-/// The writer thread saves no entries meanwhile. This is ample for a pass over all locks.
+/// The instruction limit for a lock request, during which the writer thread cannot save entries. It
+/// is ample for a pass over all locks.
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
 
-/// Limit on the table in memory. A long row can take four times its bytes in pages.
+/// The size limit of the in-memory table. A long row can occupy four times its size in pages.
 const TABLE_BLOCKS_MAX: u64 = 8 * LOCK_BYTES_MAX as u64 / BLOCK_BYTES;
 
-/// More rows than fit into the state, where each takes over 64 bytes.
+/// An upper bound on the rows that fit into the state, where each needs over 64 bytes.
 const ROWS_MAX: usize = LOCK_BYTES_MAX / 64;
 
 impl StateMachine {
-    /// Returns the outcomes of a lock request and the state after it, or `None` if the request
-    /// belongs to the stored table. No entry may be in flight.
+    /// Returns the outcomes of a lock request and the resulting state, or `None` if the request
+    /// must run on the stored table instead. No entry may be in flight.
     pub(crate) fn run_lock_request(
         &mut self,
         state: &ClusterState,
@@ -57,7 +66,8 @@ impl StateMachine {
         })
     }
 
-    /// `None` if the stored table is the user's, or holds more than the state has room for.
+    /// Returns the state with the rows of the stored table moved into it, unless that has already
+    /// happened. Returns `None` if the stored table belongs to the user, or if its rows do not fit.
     fn with_locks_moved(
         &mut self,
         state: &ClusterState,
@@ -77,13 +87,14 @@ impl StateMachine {
         Ok(stored.and_then(|locks| locks.put_into(state, now).ok()))
     }
 
-    /// Whether the database has a stored table of ours. No entry may be in flight.
+    /// Whether the database has a stored table that Quorlite owns. No entry may be in flight.
     fn has_stored_locks(&mut self) -> Result<bool, Fault> {
         self.drafting()?.applier.as_trusted(is_stored).map_err(|error| Fault::of(&error))
     }
 
-    /// Gives the draft the current locks, and drops an outdated table. Those pages go into the next
-    /// entry, whatever becomes of its requests.
+    /// Makes the current locks visible in the draft (the overlay in which the leader runs SQL), and
+    /// drops an outdated stored table. The pages changed by the drop go into the next entry, even
+    /// if its requests fail.
     pub(in crate::db) fn show_locks_to_draft(&mut self) -> Result<(), Fault> {
         let state = self.readers.cluster_state();
         let drafting = self.drafting()?;
@@ -105,8 +116,8 @@ impl StateMachine {
 }
 
 impl SeenLocks {
-    /// Whether a transaction may have read a lock that was taken or released since. No entry may be
-    /// in flight.
+    /// Whether a transaction may have read a lock that has since been acquired or released. No
+    /// entry may be in flight.
     pub(crate) fn is_outdated(&self, now: &ClusterState, machine: &mut StateMachine) -> bool {
         let holders = |state: &ClusterState| {
             state.all::<Lock>().into_iter().map(|(name, lock)| (name, lock.holder, lock.fence))
@@ -127,7 +138,7 @@ impl From<TooManyLocks> for Fault {
     }
 }
 
-/// Returns whether there was a stored table of ours.
+/// Drops the stored table if Quorlite owns it, and returns whether it did.
 fn drop_stored(connection: &Connection) -> rusqlite::Result<bool> {
     // The first test reads no page.
     if !connection.table_exists(Some("main"), NAME)? || !is_stored(connection)? {
@@ -137,8 +148,12 @@ fn drop_stored(connection: &Connection) -> rusqlite::Result<bool> {
     without_foreign_keys(connection, drop_it)?.map(|()| true)
 }
 
-/// The client takes the fence of a new row from the clock, which may have been set back. The
-/// trigger then puts a row without a token in its way, whose fence the client's upsert raises.
+/// Creates the in-memory table and inserts the locks.
+///
+/// A lock's fence (the number that identifies an acquisition) must always rise. The client derives
+/// the fence of a new row from the clock, which may have been set back. If that fence is not above
+/// `floor`, a trigger first inserts a placeholder row without a token. The client's upsert then
+/// conflicts with that row and raises its fence.
 fn fill(connection: &Connection, LockSet { rows, floor }: &LockSet) -> rusqlite::Result<()> {
     let create = CREATE.replace("token TEXT NOT NULL", "token TEXT");
     connection.execute_batch(&format!("BEGIN; {create}, STRICT"))?;
@@ -153,7 +168,9 @@ fn fill(connection: &Connection, LockSet { rows, floor }: &LockSet) -> rusqlite:
     ))
 }
 
-/// Reads the locks that are held or kept first. A stored table has every name that was ever used.
+/// Reads the locks from the table, starting with those that are held or kept. Rows beyond
+/// `ROWS_MAX` only raise the floor, because a stored table has a row for every name that was ever
+/// used.
 fn read(connection: &Connection, now: i64) -> rusqlite::Result<LockSet> {
     let mut select = connection.prepare(
         "SELECT * FROM main.quorlite_locks WHERE token NOTNULL \
@@ -171,7 +188,8 @@ fn read(connection: &Connection, now: i64) -> rusqlite::Result<LockSet> {
     Ok(locks)
 }
 
-/// A row that was edited by hand may have values of other types, and must not stop all locks.
+/// Converts a row leniently, because a row that was edited by hand may have values of other types
+/// and must not break all locks.
 fn lock_of(row: &Row<'_>) -> rusqlite::Result<(String, Lock)> {
     let text = |at: usize| {
         let value = row.get_ref(at)?;

@@ -1,4 +1,10 @@
-//! Keeps user SQL from taking a stored table for the locks.
+//! Keeps user SQL from mistaking a stored table for the cluster's locks.
+//!
+//! Release 0.4.0 kept locks in a real table called `quorlite_locks`. Once they have moved into the
+//! cluster state, a virtual table has that name. A restored backup can bring the *outdated* stored
+//! table back, and SQLite would prefer it to the virtual table. The executor therefore calls this
+//! module before each statement: queries are rewritten to use the virtual table's second name, and
+//! writes that would misuse the name are refused.
 
 use rusqlite::{Error, Result};
 
@@ -24,7 +30,8 @@ const NAME_RESERVED: &str = "table quorlite_locks already exists, and shows the 
     leave this statement out, or choose another name";
 
 impl Executor<'_> {
-    /// Leads a query past an outdated table. Returns the text to run instead.
+    /// Redirects a query from an outdated stored table to the virtual table. Returns the statement
+    /// to run instead, or `None` if there is no need.
     pub(in crate::db) fn past_stored_locks(
         &self,
         Statement { sql, parameters }: &Statement,
@@ -32,7 +39,8 @@ impl Executor<'_> {
         if !self.connection.locks.has_moved() || self.access == ConnectionMode::Write {
             return Ok(None);
         }
-        // A read connection is not reused after a change of the schema, so other queries ask once.
+        // A read connection is not reused after a schema change, so queries that do not mention the
+        // table can use the cached result.
         let is_stored = match self.connection.locks.is_stored.get() {
             Some(known) if !contains(sql, NAME) => known,
             _ => {
@@ -52,7 +60,8 @@ impl Executor<'_> {
         Ok(is_outdated.then(led_past))
     }
 
-    /// Call it before each statement of a write. Returns whether that has anything to do.
+    /// Checks how a statement uses the name of the lock table. Returns false if the statement must
+    /// be skipped as a no-op. Must be called before each statement of a write.
     pub(in crate::db) fn protect_locks(&self, sql: &str) -> Result<bool, ExecError> {
         let used = if contains(sql, NAME) { NameUse::of(sql, NAME) } else { None };
         let is_absent = || self.connection.table_exists(None, NAME) == Ok(false);
@@ -89,9 +98,9 @@ impl Executor<'_> {
         Ok(found)
     }
 
-    /// What to say if SQLite has refused to change the virtual table.
+    /// Returns a better message if `error` is SQLite's refusal to modify the virtual table.
     pub(in crate::db) fn explain_locks(&self, error: &Error) -> Option<&'static str> {
-        // By these words, a holder learns that a restore has taken the stored table away.
+        // A lock holder recognises by this message that a restore has removed the stored table.
         const MISSING: &str = "no such table: quorlite_locks";
         let why = if self.connection.locks.has_moved() { NOT_ALONE } else { MISSING };
         error.to_string().starts_with("table quorlite_locks may not be").then_some(why)

@@ -1,4 +1,9 @@
-//! What one connection sees of the locks. Before the move, that is a stored table or no row.
+//! The cluster's locks as one SQLite connection sees them.
+//!
+//! Each connection has a `LockView`, which holds the version of the cluster state that its virtual
+//! table `quorlite_locks` displays. Until the locks have moved from the database into the cluster
+//! state (see `db::locks`), SQL sees the stored table of that name, or an empty table if there is
+//! none.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
@@ -18,11 +23,12 @@ pub(super) const SECOND_NAME: &str = "quorlite_locks_of_cluster";
 pub(in crate::db) struct LockView {
     seen: Arc<Mutex<SeenLocks>>,
     has_moved: Cell<bool>,
+    /// Whether the database has an outdated stored table, or `None` if that is not yet checked.
     pub(super) is_stored: Cell<Option<bool>>,
 }
 
 impl LockView {
-    /// Shows the locks of this state until the next call.
+    /// Makes the connection show the locks of `state` until the next call. `None` changes nothing.
     pub(in crate::db) fn show(
         &self,
         connection: &Connection,
@@ -41,12 +47,13 @@ impl LockView {
         Ok(())
     }
 
-    /// Shows what a connection did that is being replaced.
+    /// Shows the same locks as `old`, the view of a connection that is being replaced.
     pub(in crate::db) fn inherit(&self, connection: &Connection, old: &Self) -> Result<()> {
         self.show(connection, old.seen().state)
     }
 
-    /// Adds the table, which is empty without a state. A user's views and triggers may name it.
+    /// Registers the virtual table, which is empty until a state is shown. A user's views and
+    /// triggers may refer to it.
     pub(in crate::db) fn install(&self, connection: &Connection) -> Result<()> {
         virtual_table::install(connection, NAME, &self.seen)?;
         virtual_table::install(connection, SECOND_NAME, &self.seen)

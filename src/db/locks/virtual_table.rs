@@ -1,4 +1,8 @@
-//! The locks as a read-only virtual table that is in no schema (SQLite: vtab.html, "eponymous").
+//! The read-only virtual table through which SQL reads the cluster's locks.
+//!
+//! Locks are records in the cluster state (a small replicated map outside the database). The table
+//! is eponymous (see SQLite's `vtab.html`), so it exists on each connection without appearing in
+//! the schema. Each cursor copies the locks when it is opened.
 
 #![allow(unsafe_code, reason = "rusqlite's traits demand that SQLite's struct comes first")]
 
@@ -18,7 +22,7 @@ use crate::settings::ClusterState;
 const COLUMNS: &CStr = c"CREATE TABLE x(name TEXT, holder TEXT, token TEXT, fence INTEGER, \
     lease INTEGER, renewed INTEGER, kept_until INTEGER)";
 
-/// The state whose locks a connection shows.
+/// The cluster state whose locks a connection shows, and whether SQL has read them.
 #[derive(Clone, Default)]
 pub(crate) struct SeenLocks {
     pub(super) state: Option<Arc<ClusterState>>,

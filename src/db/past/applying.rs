@@ -1,7 +1,9 @@
-//! Keeps the undo log at the state machine's position.
+//! The state machine's side of the undo log, which records the old form of changed pages for time
+//! travel. These methods run on the writer thread, and keep the undo log at the last applied entry.
 //!
-//! When another file becomes the database, the record holds the pages in which the two differ. So
-//! the past goes on through any number of restores, and a restore of a recent moment adds little.
+//! When another file replaces the database (a load, or a change of the page size), the record holds
+//! the pages in which the two files differ. The undo log therefore continues across any number of
+//! restores, and restoring a recent point in time adds little to it.
 
 use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
@@ -22,11 +24,11 @@ use crate::db::write::base::PENDING_BYTE;
 use crate::os::fs::File;
 use crate::raft::EntryId;
 
-/// Bytes of a new database that are read at a time.
+/// The size of the read buffer for a new database file.
 const READ_BYTES: usize = 256 << 10;
 
 impl StateMachine {
-    /// Opens the undo log in `folder`. `limit_past` must follow before the next entry.
+    /// Opens the undo log in `dir`. Call `set_undo_limits` before applying the next entry.
     pub(crate) fn open_past(&mut self, folder: PathBuf) -> Arc<UndoLog> {
         self.past.head = self.past_position();
         self.past.log = UndoLog::open(folder, self.past.head);
@@ -46,7 +48,8 @@ impl StateMachine {
         self.past.expire();
     }
 
-    /// Frees all its disk space. The next entry is not recorded, because it may need that space.
+    /// Deletes the whole undo log to free its disk space. The next entry is not recorded, because
+    /// it may need that space.
     pub(crate) fn give_up_past(&mut self) {
         self.past.stop();
     }
@@ -56,7 +59,8 @@ impl StateMachine {
         PastPosition::of(&self.standing, page_bytes, self.base.cache.version().pages)
     }
 
-    /// Follows each attempt to change the position.
+    /// Aligns the undo log with the applied state. Call this after every attempt to change that
+    /// state, whether or not it succeeded.
     pub(in crate::db) fn settle_past(&mut self) {
         if self.past.limits.is_on() {
             self.past.end_entries();
@@ -64,20 +68,22 @@ impl StateMachine {
         }
     }
 
-    /// Comes before a mark at the last noted entry, since no replay writes its record again.
+    /// Writes out the buffered records. Call this before writing a checkpoint record (`Mark`) for
+    /// the last recorded entry, because no replay will write those records again.
     pub(in crate::db) fn save_past(&mut self) {
         self.past.end_block();
         self.past.log.write_out();
     }
 
-    /// Passes a read. The past keeps its body only if that records a step of the clock.
+    /// Applies a read entry, which changes no data. The undo log keeps the entry's body only if the
+    /// body records a clock step.
     pub(crate) fn pass_read(&mut self, id: EntryId, stamp: Stamp, body: &[u8]) {
         self.past.clock_step = clock_step::in_entry(body).map(|_| body.to_vec());
         self.skip(id, Some(stamp));
         self.past.clock_step = None;
     }
 
-    /// Records the load of `file` before it happens.
+    /// Records the load of `file`. Call this before `file` replaces the database.
     pub(in crate::db) fn record_load(
         &mut self,
         file: &Path,
@@ -102,18 +108,20 @@ impl StateMachine {
             return;
         }
         self.past.begin_entries(after.clock);
-        // A restore must not wait for a second copy of the old database, which `undo` keeps anyway.
+        // Limit the record, because a restore must not wait for a second copy of the old database,
+        // which the `undo` command keeps anyway.
         let bytes_max = if kind == PastKind::Load { self.past.limits.bytes_max } else { u64::MAX };
         match self.record_differences(file, bytes_max) {
             Ok(page_bytes) => self.past.note(after, kind, page_bytes, Some(body)),
-            // The past stays if the file is rejected too.
+            // If the file is then rejected as well, the undo log stays intact.
             Err(error) => log::warn!("the local past ends when the database is replaced: {error}"),
         }
         self.past.end_entries();
         self.save_past();
     }
 
-    /// Records the step from the database to the one at `path`, and returns the new page size.
+    /// Records the pages in which the database differs from the file at `path`, and returns the
+    /// file's page size. Fails if the record would exceed `bytes_max`.
     fn record_differences(&mut self, path: &Path, bytes_max: u64) -> io::Result<u32> {
         let (file, mut head) = (File::open(path)?, [0; HEADER_BYTES]);
         file.read_exact_at(&mut head, 0)?;

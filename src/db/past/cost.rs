@@ -1,4 +1,5 @@
-//! Finds out what an entry takes on the disk, before it is applied.
+//! Predicts the disk space that an entry needs in the WAL, the database file and the undo log. The
+//! writer thread uses this to decide, before it applies the entry, whether space must be freed.
 
 use std::io::{self, BufRead};
 
@@ -12,9 +13,9 @@ use crate::db::write::draft::FRAME_EXTRA_BYTES;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskCost {
-    /// The bytes that the write needs at its peak.
+    /// The peak disk space that the write itself needs, in bytes.
     pub(crate) write: u64,
-    /// The bytes of its record in the past.
+    /// The size of the entry's undo record, in bytes.
     pub(crate) record: u64,
 }
 
@@ -24,19 +25,20 @@ impl DiskCost {
     }
 }
 
-/// What the changes of one entry add to each file.
+/// The bytes that the page changes of one entry add to each file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StepSizes {
     pub(crate) wal: u64,
+    /// The growth of the main database file.
     pub(crate) growth: u64,
-    /// As if no page could be packed.
+    /// An upper bound for the undo record, which assumes that no page can be packed.
     pub(crate) record_max: u64,
 }
 
 impl StateMachine {
-    /// Reads only the changes, and no page.
+    /// Computes the sizes cheaply, from the encoded changes alone and without reading any page.
     pub(crate) fn step_sizes(&self, changes: impl BufRead) -> io::Result<StepSizes> {
-        // Without a buffer of its own, each byte would cost a call through a trait object.
+        // Without this buffer, each byte would cost a call through a trait object.
         let changes = io::BufReader::new(changes);
         let mut changes = ChangeDecoder::new(changes, ChainChecksum::default())?;
         let (before, after) = (self.base.cache.version().pages, changes.pages);
@@ -59,7 +61,8 @@ impl StateMachine {
         })
     }
 
-    /// The size of their record. It packs each page, so it costs as much time as the record does.
+    /// Computes the size of the undo record for `changes`. This packs each page, so it takes as
+    /// long as making the record.
     pub(crate) fn record_bytes(&self, changes: impl BufRead) -> io::Result<u64> {
         if !self.past.is_on() {
             return Ok(0);

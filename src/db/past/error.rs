@@ -1,10 +1,10 @@
-//! Why the local past does not give a moment.
+//! The errors of time travel: why the undo log cannot provide a requested point in time.
 
 use std::fmt;
 
 use crate::util::utc;
 
-/// The state after an entry, and the leader's time then, in milliseconds since 1970.
+/// Identifies the state after an entry, with the leader's time at that entry in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PastPoint {
     pub(crate) entry: u64,
@@ -29,12 +29,13 @@ pub(crate) enum PastError {
     TooOld { oldest: PastPoint },
     #[error("that entry does not exist yet: the newest is {newest}")]
     NotYet { newest: PastPoint },
-    /// The past now begins behind the damage.
+    /// The undo log has been truncated, and now begins after the damage.
     #[error("the local past is damaged: {0}")]
     Damaged(String),
-    /// Another attempt may succeed.
+    /// A transient failure, so a retry may succeed.
     #[error("the local past cannot be read now: {0}")]
     Unavailable(String),
+    /// The requested time does not identify one state, for example because the clock was set back.
     #[error("{0}")]
     UnclearTime(String),
 }

@@ -1,4 +1,5 @@
-//! The bytes of a segment. It is a row of blocks, and is read from its end.
+//! The on-disk format of an undo log segment. A segment is a sequence of blocks, and is read
+//! backwards from its end. Each block holds the undo records of consecutive Raft entries.
 //!
 //! ```text
 //! block:  the pages of its entries, the entries as one zstd frame, a trailer
@@ -7,7 +8,8 @@
 //!         body (8 bytes each), the body of its log entry without the changes
 //! ```
 //!
-//! Numbers are little-endian, and checksums are CRC-32C.
+//! Numbers are little-endian, and checksums are CRC-32C. The *chain* is the running checksum over
+//! all page changes (see `db::write::changes`).
 
 use std::io;
 use std::ops::Range;
@@ -19,19 +21,19 @@ use crate::db::write::changes::{PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use crate::raft::{EntryId, Index};
 use crate::util::clock_steps::SETBACK_MIN_MS;
 
-/// Begins a trailer. Its last byte is the version.
+/// The first bytes of a trailer. The last byte is the format version.
 pub(super) const MAGIC: [u8; 8] = *b"QLTUNDO1";
 
 pub(super) const TRAILER_BYTES: usize = 21 * 8;
 pub(super) const PAGE_HEAD_BYTES: usize = 16;
 
-/// A flag in the word of a position that holds the page size and the page count.
+/// The flag for `is_unwritten`, stored in the same word as a position's page size and page count.
 const UNWRITTEN: u64 = 1 << 63;
 
-/// Requests repeat each other, so one of the fastest levels is enough.
+/// The zstd level. Requests are repetitive, so one of the fastest levels is enough.
 const LEVEL: i32 = -3;
 
-/// The packed form of a page is always shorter than twice the page.
+/// The bits for the length of a packed page, which is always less than twice the page size.
 pub(super) const LENGTH_BITS: u32 = 17;
 
 pub(super) fn damaged(what: &str) -> io::Error {
@@ -49,7 +51,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u64; N]> {
     Some(std::array::from_fn(|at| u64::from_le_bytes(words[at])))
 }
 
-/// Removes from page 1 what may change without an entry.
+/// Normalises the fields of page 1 that can change without an entry.
 pub(super) fn normalize_header(page: &mut [u8]) {
     without_counters(1, page);
     page[PAGE_COUNT].fill(0);
@@ -60,7 +62,7 @@ fn is_page_size(bytes: u32) -> bool {
     bytes.is_power_of_two() && (512..=PAGE_BYTES_MAX).contains(&(bytes as usize))
 }
 
-/// Names a state. It is the same on all members, and differs on any other timeline.
+/// Identifies a database state. It is equal on all members, and differs on any diverged timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PastPosition {
     pub(super) id: EntryId,
@@ -68,12 +70,12 @@ pub(super) struct PastPosition {
     pub(super) time: i64,
     pub(super) page_bytes: u32,
     pub(super) pages: u32,
-    /// Whether no entry up to it has changed the database.
+    /// Whether the database is still untouched: no entry up to this position has changed it.
     pub(super) is_unwritten: bool,
 }
 
 impl PastPosition {
-    /// `None` while the log holds SQL.
+    /// Returns `None` if there is no chain yet, because the Raft log still holds SQL and not pages.
     pub(super) fn of(standing: &Standing, page_bytes: u32, pages: u32) -> Option<Self> {
         let (id, time) = (standing.applied, standing.clock);
         let is_unwritten = standing.changed.index == 0;
@@ -100,16 +102,16 @@ impl PastPosition {
     }
 }
 
-/// What consecutive entries cover.
+/// The range of states and times that the records of consecutive entries cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PastSpan {
-    /// The oldest state that they give. Damage moves it forward.
+    /// The oldest state that the records can restore. Damage moves it forward.
     pub(super) start: PastPosition,
     pub(super) end: PastPosition,
-    /// The first entry that was written.
+    /// The first entry that was recorded.
     pub(super) first: PastPoint,
-    /// The least and the greatest time of all their states. The least is `i64::MIN` if the clock
-    /// has stepped there, so that each search for a time reads them.
+    /// The minimum and maximum time of all states in the span. `earliest` is `i64::MIN` if the
+    /// clock stepped within the span, so that every search for a time reads its records.
     pub(super) earliest: i64,
     pub(super) latest: i64,
 }
@@ -125,7 +127,7 @@ impl PastSpan {
         below.max(self.latest.saturating_sub(self.end.time)) > SETBACK_MIN_MS
     }
 
-    /// Joins it to the entries that come just before it.
+    /// Joins this span to `older`, the span that directly precedes it.
     pub(super) fn after(self, older: Option<Self>) -> Self {
         let Some(older) = older else { return self };
         let (earliest, latest) = (older.earliest.min(self.earliest), older.latest.max(self.latest));
@@ -133,19 +135,19 @@ impl PastSpan {
     }
 }
 
-/// The end of a block.
+/// The fixed-size end of a block.
 #[derive(Clone, Debug)]
 pub(super) struct BlockTrailer {
-    /// That of the whole segment up to here, so a start reads only the last trailer.
+    /// The span of the whole segment up to here, so that a start reads only the last trailer.
     pub(super) span: PastSpan,
     /// The block's first entry.
     pub(super) first: Index,
-    /// Where its pages are in the file. The entries follow them.
+    /// The file offsets of the block's pages. The entries follow the pages.
     pub(super) pages: Range<u64>,
 }
 
 impl BlockTrailer {
-    /// Returns all that follows the block's pages.
+    /// Returns the bytes that follow the block's pages: the compressed `entries` and the trailer.
     pub(super) fn encode(&self, entries: &[u8]) -> io::Result<Vec<u8>> {
         let mut bytes = zstd::bulk::compress(entries, LEVEL)?;
         let (length, sum) = (bytes.len(), crc32c::crc32c(&bytes));
@@ -185,7 +187,7 @@ pub(crate) enum PastKind {
 }
 
 impl PastKind {
-    /// Whether another file has become the database.
+    /// Whether another file has replaced the database.
     pub(super) const fn replaces(self) -> bool {
         matches!(self, Self::Load | Self::Resized)
     }
@@ -194,22 +196,22 @@ impl PastKind {
 /// Describes the pages of one entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PagesSummary {
-    /// What the entry mixes into the chain before its pages.
+    /// The value that the entry mixes into the chain before its pages.
     pub(super) nonce: u64,
     pub(super) bytes: u64,
     pub(super) sum: u32,
 }
 
-/// One entry of a block.
+/// The undo record of one Raft entry.
 #[derive(Clone, Debug)]
 pub(super) struct UndoRecord {
     pub(super) before: PastPosition,
     pub(super) after: PastPosition,
     pub(super) kind: PastKind,
-    /// Where its pages begin in the file.
+    /// The file offset of the entry's pages.
     pub(super) offset: u64,
     pub(super) pages: PagesSummary,
-    /// Empty if it has no requests.
+    /// The Raft entry's body without its page changes. Empty if the entry has no requests.
     pub(super) body: Vec<u8>,
 }
 
@@ -228,7 +230,8 @@ pub(super) fn put_entry(
     }
 }
 
-/// Decodes the entries of a block, which must be consecutive and must use all its pages.
+/// Decodes the entries of a block. Returns `None` unless they are consecutive and account for all
+/// of the block's pages.
 pub(super) fn take_entries(mut rest: &[u8], trailer: &BlockTrailer) -> Option<Vec<UndoRecord>> {
     use PastKind::{Changed, Load, Resized, Unchanged};
     let (mut records, mut offset) = (Vec::new(), trailer.pages.start);
@@ -249,27 +252,27 @@ pub(super) fn take_entries(mut rest: &[u8], trailer: &BlockTrailer) -> Option<Ve
         .then_some(records)
 }
 
-/// What the record of a page is for.
+/// The purpose of a page record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageRole {
-    /// It gives the old form, and its checksums are part of the chain.
+    /// The record restores the old form, and its checksums are part of the chain.
     Changed,
-    /// It only has checksums for the chain: the page is new, or is page 1.
+    /// The record only supplies checksums for the chain, because the page is new or is page 1.
     ChainOnly,
-    /// It gives the old form, and is no part of the chain: page 1, or a page of a load.
+    /// The record restores the old form, but is not part of the chain: page 1, or a page of a load.
     Replaced,
-    /// The database has lost the page. The old form is described by this many zeros.
+    /// The database shrank and lost the page. The old form is packed against this many zeros.
     Lost(u32),
 }
 
-/// The start of the record of a page.
+/// The header of a page record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PageHead {
     pub(super) number: u32,
-    /// The checksum before the entry in the high half, and that after it in the low half.
+    /// The page's checksum before the entry in the high half, and after it in the low half.
     pub(super) sums: u64,
     pub(super) role: PageRole,
-    /// The bytes that follow.
+    /// The length of the packed page that follows the header.
     pub(super) length: usize,
 }
 

@@ -1,7 +1,9 @@
-//! Copies a segment to a member whose own past begins later.
+//! Copies an undo log segment to a member whose undo log begins later, for example because it has
+//! installed a snapshot.
 //!
-//! The lender cuts its segment at the borrower's oldest state. All members have the same pages, so
-//! it then is an ordinary segment of the borrower.
+//! The sender (`lend`) cuts its segment off at the receiver's oldest state. All members have
+//! identical pages, so the receiver (`adopt`) can verify the result and prepend it to its own undo
+//! log as an ordinary segment.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -15,7 +17,8 @@ use crate::storage::durable::TemporaryPath;
 use crate::{os, stats};
 
 impl UndoLog {
-    /// Returns a slice of the segment that ends at the entry `up_to`. It is empty at the end.
+    /// Returns up to `bytes_max` bytes at `offset` of the segment that contains entry `up_to`, as
+    /// if the segment ended at that entry. The result is empty at the end of the segment.
     pub(crate) fn lend(
         self: &Arc<Self>,
         up_to: Index,
@@ -25,7 +28,8 @@ impl UndoLog {
         let view = self.view();
         let segment = view.segment_of(up_to)?;
         if offset == 0 {
-            // Damage shortens this past, and the next attempt lends what is left.
+            // If this finds damage, the undo log is shortened, and the next attempt sends what
+            // remains.
             check(&view, segment.listed.span.start.id.index, up_to)?;
         }
         let slice = segment.file().and_then(|file| {
@@ -44,8 +48,8 @@ impl UndoLog {
         self.lock().end.is_none_or(|end| entry <= end.id.index)
     }
 
-    /// Keeps a lent segment if it leads to the oldest state and the limits allow it. Returns the
-    /// oldest state afterwards.
+    /// Prepends a segment from another member, if it ends at this log's oldest state and the limits
+    /// allow it. Returns the oldest state afterwards.
     pub(crate) fn adopt(self: &Arc<Self>, from: &mut dyn Read) -> Result<PastPoint, PastError> {
         let oldest = self.oldest().ok_or(PastError::Off)?;
         let room = self.free_bytes().saturating_sub(self.limits().free_bytes_min);
@@ -66,7 +70,7 @@ impl UndoLog {
         let mut list = self.lock();
         match list.start() {
             Some(own) if own == end && segment.holds(end.id.index) => {}
-            // Another request has borrowed it meanwhile.
+            // Another request has fetched the segment meanwhile.
             Some(own) if own.id.index < end.id.index => return Ok(own.point()),
             Some(own) if own.point() == oldest => return Err(bad()),
             _ => return Err(list.too_old()),
@@ -83,6 +87,7 @@ impl UndoLog {
     }
 }
 
+/// Verifies the records of the entries `after + 1..=up_to`.
 fn check(view: &Arc<UndoView>, after: Index, up_to: Index) -> Result<(), PastError> {
     view.records(after, up_to).try_for_each(|record| view.visit_pages(&record?, &mut |_, _| ()))
 }

@@ -1,4 +1,8 @@
-//! The states and the entries of the local past, up to one pinned entry.
+//! The read interface of the undo log, which holds the old form of each changed page.
+//!
+//! An `UndoReader` combines a snapshot of the database at one entry with the undo records that lead
+//! up to that entry. From these it provides any earlier state, the requests of each entry, and the
+//! pages that differ between two states. Time travel queries, `diff` and `revert` build on it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,16 +21,18 @@ use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::util::clock_record::ClockRecord;
 
-/// It keeps a snapshot open, and so does each of its states. Clones share it.
+/// Reads historical states. It keeps a snapshot open, as does each state that it returns. Clones
+/// share the snapshot.
 #[derive(Clone)]
 pub(crate) struct LocalPast(Arc<PinnedPast>);
 
+/// A Raft entry as the undo log stores it, without its page changes.
 #[derive(Clone, Debug)]
 pub(crate) struct PastEntry {
     pub(crate) id: EntryId,
     pub(crate) stamp: Stamp,
     pub(crate) kind: PastKind,
-    /// Whether its requests have left foreign keys enforced.
+    /// Whether foreign keys were enforced after the entry's requests.
     pub(crate) foreign_keys: bool,
     body: Vec<u8>,
 }
@@ -41,22 +47,23 @@ impl PastEntry {
         Self { id: after.id, stamp, kind, foreign_keys, body }
     }
 
-    /// The statements of each request, as [`history::requests`] gives them.
+    /// The statements of each request, as decoded by [`history::requests`].
     pub(crate) fn requests(&self) -> Vec<Vec<history::LoggedStatement>> {
         history::requests(self.id.index, &self.body)
     }
 }
 
-/// An entry with the states on both sides.
+/// An entry with the states before and after it.
 pub(crate) struct PastStep {
     pub(crate) entry: PastEntry,
-    /// As for [`LocalPast::changed_pages`].
+    /// The pages that the entry may have changed, or `None` if it replaced the database file.
     pub(crate) pages: Option<Vec<u32>>,
     pub(crate) before: Arc<dyn StatePages>,
     pub(crate) after: Arc<dyn StatePages>,
 }
 
-/// Consecutive entries, the newest first. Their pages are cheapest to read in that order.
+/// Iterates over consecutive entries, newest first, because their pages are cheapest to read in
+/// that order.
 pub(crate) struct PastWalk(LocalPast, UndoRecords);
 
 impl Iterator for PastWalk {
@@ -74,7 +81,7 @@ impl Iterator for PastWalk {
 }
 
 impl LocalPast {
-    /// `snapshot` comes from the state machine that writes `log`.
+    /// `snapshot` must come from the state machine that writes `log`.
     pub(crate) fn new(snapshot: Snapshot, log: &Arc<UndoLog>) -> Result<Self, PastError> {
         let newest = PastPosition::of(snapshot.standing(), snapshot.page_bytes(), snapshot.pages());
         Ok(Self(Arc::new(PinnedPast::new(snapshot, newest.ok_or(PastError::Off)?, log.view()))))
@@ -89,7 +96,8 @@ impl LocalPast {
         self.0.newest.point()
     }
 
-    /// The state at a time. That is the newest one if no entry is later.
+    /// Finds the state at `time` (Unix milliseconds). This is the newest state if no entry is
+    /// later.
     pub(crate) fn locate(&self, time: i64) -> Result<PastPoint, PastError> {
         self.search(time).and_then(|(search, oldest)| search.finish(oldest))
     }
@@ -98,7 +106,7 @@ impl LocalPast {
         Ok(self.search(i64::MAX)?.0.record)
     }
 
-    /// Also returns the oldest state that is intact.
+    /// Runs the search for `time`. Also returns the oldest state that is intact.
     fn search(&self, time: i64) -> Result<(TimeSearch, PastPoint), PastError> {
         let (view, newest) = (&self.0.view, self.newest());
         let mut search = TimeSearch::new(time, os::unix_milliseconds(), newest);
@@ -112,7 +120,7 @@ impl LocalPast {
                         search.take(before.point(), after.point(), clock_step::in_entry(&body));
                     }
                     Err(error @ PastError::Unavailable(_)) => return Err(error),
-                    // The time may lie after what is lost.
+                    // The wanted time may still lie after the records that were lost.
                     Err(error) => return Ok((search, view.log.oldest().ok_or(error)?)),
                 }
             }
@@ -120,12 +128,13 @@ impl LocalPast {
         Ok((search, self.oldest()))
     }
 
-    /// The state after `entry`.
+    /// The index and time of the state after `entry`.
     pub(crate) fn point(&self, entry: Index) -> Result<PastPoint, PastError> {
         self.position(entry).map(|it| it.point())
     }
 
-    /// The database after `entry`. All records that it needs are checked first.
+    /// Returns the database as it was after `entry`. All records that this needs are verified
+    /// first.
     pub(crate) fn state(&self, entry: Index) -> Result<Arc<dyn StatePages>, PastError> {
         let position = self.position(entry)?;
         self.0.reach(entry).map(|()| self.state_at(position))
@@ -135,8 +144,8 @@ impl LocalPast {
         self.record(entry).map(PastEntry::of)
     }
 
-    /// The pages in which the states after two entries may differ, in ascending order. `None` if
-    /// another file has become the database in between.
+    /// The pages in which the states after two entries may differ, in ascending order. Returns
+    /// `None` if another file replaced the database in between.
     pub(crate) fn changed_pages(
         &self,
         after: Index,
@@ -151,13 +160,14 @@ impl LocalPast {
         Ok(Some(pages.into_iter().collect()))
     }
 
-    /// Every entry from `up_to` down to the one that follows `after`.
+    /// Iterates over the entries from `up_to` down to `after + 1`.
     pub(crate) fn walk(&self, after: Index, up_to: Index) -> Result<PastWalk, PastError> {
         let records = self.records(after, up_to)?;
         self.0.reach(after).map(|()| PastWalk(self.clone(), records))
     }
 
-    /// Returns false, and adds none, if the entry has replaced the file.
+    /// Adds the pages that the entry changed to `pages`. Returns false, and adds none, if the entry
+    /// replaced the database file.
     fn add_pages(&self, record: &UndoRecord, pages: &mut BTreeSet<u32>) -> Result<bool, PastError> {
         if record.kind.replaces() {
             return Ok(false);

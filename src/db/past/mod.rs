@@ -1,34 +1,38 @@
-//! The local past: what each applied entry has replaced, and the earlier states that it gives.
+//! The undo log, which lets a node show earlier states of its database without a backup (time
+//! travel). Queries of a point in time, `diff` and `revert` use it.
 //!
-//! The writer appends to the undo log. A reader pins the database, and takes back only the pages
-//! that it reads.
+//! While the writer thread applies a Raft entry, it appends a record with the old form of each
+//! changed page. Records are grouped into blocks, and blocks into segment files, which expire as a
+//! whole. A reader pins a snapshot of the current database, and rolls back only the pages that it
+//! reads.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `format` | the bytes of a segment |
-//! | `packing` | the old form of a page, described by its new form |
-//! | `segment` | reads and cuts one file |
-//! | `undo_log` | the list of segments, which all threads share |
-//! | `retention` | which segments must go; pure |
-//! | `cost` | what an entry will take on the disk |
+//! | `format` | the on-disk format of a segment |
+//! | `packing` | encodes the old form of a page as a delta against its new form |
+//! | `segment` | reads and truncates one segment file |
+//! | `segment_list` | the list of segments, which all threads share |
+//! | `retention` | pure functions that decide which segments to delete |
+//! | `cost` | predicts the disk space that an entry needs |
 //! | `recorder` | buffers and writes the records |
-//! | `applying` | the state machine's use of the recorder |
-//! | `records` | goes through the entries, the newest first |
-//! | `times` | finds the entry for a time |
+//! | `applying` | the state machine's calls to the recorder |
+//! | `records` | iterates over the records, newest first |
+//! | `times` | finds the entry for a wall-clock time |
 //! | `page_index` | finds the records of a page |
-//! | `state` | takes pages back |
-//! | `local_past` | what readers use |
-//! | `lending` | copies a segment to a member that lacks it |
+//! | `state` | rolls pages back |
+//! | `reader` | the interface for readers |
+//! | `lending` | copies a segment to a member that does not have it |
 //!
 //! # Invariants
 //!
-//! * **A page is exact, or its read fails.** Each step back compares the page's checksums on both
-//!   sides, and those of an entry's pages must give that entry's step of the chain.
-//! * **No error here fails a write or a start.** The past becomes shorter.
-//! * **A full disk removes nothing by itself.** The writer's account of the disk decides that.
-//! * **The segments have no gap.** What lies before a gap or before damage is removed.
-//! * **Records are written before the mark passes them.** A start cuts the undo log at the mark,
-//!   and the replay writes the rest again.
+//! * **A page is exact, or its read fails.** Each rollback step verifies the page's checksums
+//!   before and after. The checksums of an entry's pages must also reproduce that entry's chain
+//!   checksum (the running checksum over all page changes).
+//! * **No error here fails a write or a start.** The undo log only becomes shorter.
+//! * **A full disk deletes nothing by itself.** The writer's disk accounting decides that.
+//! * **The segments have no gap.** Everything before a gap or before damage is deleted.
+//! * **Records are written before the checkpoint record (`Mark`) passes their entries.** A start
+//!   truncates the undo log at the checkpoint, and replaying the Raft log writes the rest again.
 
 mod applying;
 mod cost;
@@ -55,5 +59,5 @@ pub(crate) use local_past::{LocalPast, PastStep};
 pub(crate) use retention::PastLimits;
 pub(crate) use undo_log::UndoLog;
 
-/// The folder of the undo log, in the data directory.
+/// The name of the undo log's directory, inside the data directory.
 pub(crate) const FOLDER: &str = "past";

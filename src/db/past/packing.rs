@@ -1,37 +1,38 @@
-//! Describes the old form of a page by its new form.
+//! Encodes the old form of a page as a delta against its new form, to keep the undo log small.
 //!
 //! Most old bytes were zeros, or have only moved within the page. Finding those is cheaper than
-//! compression, and each page can be taken back by itself.
+//! general compression, and each page can be rolled back independently of the others.
 //!
-//! An instruction has two bytes: a length times four, plus its kind. What follows the last one is
-//! the same in both forms.
+//! The delta is a list of instructions that build the old page from its start. An instruction is a
+//! two-byte number, `length * 4 + kind`, where the kind is `SAME`, `ZEROS`, `MOVED` or `LITERAL`.
+//! The bytes after the last instruction are the same in both forms.
 
 use memchr::memmem;
 
 const SAME: usize = 0;
 const ZEROS: usize = 1;
-/// The offset in the new form follows, in two bytes.
+/// Copies bytes from the new form. The source offset follows, in two bytes.
 const MOVED: usize = 2;
-/// The bytes follow.
+/// The old bytes follow verbatim.
 const LITERAL: usize = 3;
 
 /// The longest length that an instruction holds.
 const LENGTH_MAX: usize = (1 << 14) - 1;
 
-/// A match has at least this many bytes, which the processor compares at once.
+/// The minimum length of a match, which the CPU compares in one operation.
 const WORD: usize = 8;
 
-/// A new or removed cell moves the pointers behind it by this many bytes.
+/// Inserting or removing a b-tree cell shifts the later cell pointers by this many bytes.
 const POINTER: usize = 2;
 
-/// Unmatched bytes before the first search of the whole page. After a failure it is four times
-/// as many.
+/// The number of unmatched bytes before the first search of the whole page. The threshold
+/// quadruples after each failed search.
 const SEARCH_AFTER: usize = 32;
 
 /// A search takes as long as writing this many bytes, so a shorter match counts as a failure.
 const WORTH_A_SEARCH: usize = 64;
 
-/// Appends the instructions that make `old` from `new`. Both have the same length.
+/// Appends the instructions that rebuild `old` from `new`. Both must have the same length.
 pub(in crate::db) fn pack(old: &[u8], new: &[u8], into: &mut Vec<u8>) {
     let (mut done, mut at, mut search_after) = (0, 0, SEARCH_AFTER);
     while let Some(word) = old[at..].first_chunk::<WORD>() {
@@ -53,7 +54,8 @@ pub(in crate::db) fn pack(old: &[u8], new: &[u8], into: &mut Vec<u8>) {
             let back = waiting.zip(new[..from].iter().rev()).take_while(|(a, b)| a == b).count();
             (if from == at { SAME } else { MOVED }, from, back, common(&old[at..], &new[from..]))
         } else {
-            // The steps can grow, because a match is extended backwards.
+            // The stride can grow without losing bytes, because a match is later extended
+            // backwards.
             at = old.len().min(at + WORD + (at - done) / 2);
             continue;
         };
@@ -67,7 +69,7 @@ pub(in crate::db) fn pack(old: &[u8], new: &[u8], into: &mut Vec<u8>) {
     put(LITERAL, done, old.len() - done, old, into);
 }
 
-/// How many bytes are equal at the start of both.
+/// Returns the length of the common prefix.
 fn common(a: &[u8], b: &[u8]) -> usize {
     fn equal<const N: usize>(a: &[u8], b: &[u8]) -> usize {
         let pairs = a.as_chunks::<N>().0.iter().zip(b.as_chunks::<N>().0);
@@ -92,7 +94,7 @@ fn put(kind: usize, mut from: usize, mut left: usize, old: &[u8], into: &mut Vec
     }
 }
 
-/// Replaces `old` with the old form. Returns `None` if an instruction does not fit the page.
+/// Rebuilds the old form in `old`. Returns `None` if an instruction does not fit the page.
 pub(super) fn unpack(mut packed: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<()> {
     let number = |packed: &mut &[u8]| {
         Some(usize::from(u16::from_le_bytes(*packed.split_off(..2)?.first_chunk()?)))

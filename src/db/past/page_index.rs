@@ -1,7 +1,9 @@
-//! Finds the records of a page, in bounded memory.
+//! An index from a page number to that page's records in the undo log. A time travel reader builds
+//! the index, and uses it to roll back single pages.
 //!
-//! Records arrive from the newest entry backwards. Whenever the memory is full, they are sorted by
-//! page and become a run in a temporary file.
+//! Records are added from the newest entry backwards. Memory is bounded: whenever the buffer is
+//! full, its items are sorted by page and written as a run to a temporary file. Later runs
+//! therefore hold older records, and a lookup visits the runs in order.
 
 use std::io;
 use std::ops::Range;
@@ -11,22 +13,23 @@ use super::format::LENGTH_BITS;
 use crate::stats::{self, Stat};
 use crate::storage::checked_file::CheckedFile;
 
-/// A run is read in chunks of this many items, which fill a block. Memory holds the last of each.
+/// A run is read in chunks of this many items, which fill one block of the file. The last item of
+/// each chunk stays in memory.
 const CHUNK_ITEMS: usize = 256;
 const ITEM_BYTES: usize = size_of::<u128>();
 const CHUNK_BYTES: usize = CHUNK_ITEMS * ITEM_BYTES;
 
-/// Where the record of a page is.
+/// The location of one page record.
 #[derive(Clone, Copy)]
 pub(super) struct PageRef {
-    /// How many entries come after its own.
+    /// The number of entries that are newer than the record's entry.
     pub(super) age: u32,
     pub(super) address: u64,
-    /// The bytes after its head.
+    /// The length of the record without its header.
     pub(super) length: u64,
 }
 
-/// Items sort by page, and then by age.
+/// The smallest item for this page and age. Items sort by page, and then by age.
 fn least_item(page: u32, age: u32) -> u128 {
     u128::from(page) << 96 | u128::from(age) << 64
 }
@@ -41,28 +44,29 @@ pub(super) struct PageIndex {
     items: Vec<u128>,
     items_max: usize,
     is_sorted: bool,
-    /// The newest first.
+    /// The runs in the file, newest entries first.
     runs: Vec<IndexRun>,
     folder: PathBuf,
     file: Option<CheckedFile>,
 }
 
 struct IndexRun {
-    /// No age in it is greater, and none after it is less.
+    /// No item in this run is older, and no item in a later run is younger.
     age_max: u32,
+    /// The last item of each chunk.
     lasts: Vec<u128>,
-    /// The chunk that was read last. A backup reads the pages in order.
+    /// The most recently read chunk. Caching it helps a backup, which reads the pages in order.
     chunk: Vec<u128>,
 }
 
 impl PageIndex {
     pub(super) fn new(folder: PathBuf, bytes_max: usize) -> Self {
-        // A vector doubles as it grows.
+        // Round down to a power of two, because a `Vec` doubles as it grows.
         let items_max = 1 << (bytes_max / ITEM_BYTES).max(CHUNK_ITEMS).ilog2();
         Self { items: Vec::new(), items_max, is_sorted: true, runs: Vec::new(), folder, file: None }
     }
 
-    /// Ages must not fall.
+    /// Adds a record. Ages must not decrease from one call to the next.
     pub(super) fn add(&mut self, page: u32, at: PageRef) -> io::Result<()> {
         if self.items.len() == self.items_max {
             self.write_run(at.age)?;
@@ -94,7 +98,7 @@ impl PageIndex {
         Ok(())
     }
 
-    /// Shows the records of a page that have these ages, the newest first.
+    /// Calls `visit` for each record of `page` whose age is in `ages`, newest first.
     pub(super) fn visit(
         &mut self,
         page: u32,

@@ -1,7 +1,19 @@
-//! Buffers and writes the records, on the writer thread.
+//! Buffers undo records (the old form of each changed page) and writes them to the undo log in
+//! blocks. Runs on the writer thread.
 //!
-//! The pages of a step arrive while it is applied, and it may still fail. They count once their
-//! entry is noted. No call here fails: after an error, the past begins anew at a later entry.
+//! A *step* is the page changes of one entry. Its pages are recorded while the step is being
+//! applied, when it may still fail, so they count only once `note_entry` confirms the entry. The
+//! calls come in this order:
+//!
+//! ```text
+//! begin_entries
+//!     for each step:  begin_step, before_change and after_change for each page, end_step
+//!     for each entry: note_entry
+//! end_entries
+//! ```
+//!
+//! No call returns an error. After an I/O error the undo log is discarded, and begins again at a
+//! later entry.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,19 +37,19 @@ use crate::raft::Index;
 use crate::util::clock_steps::ClockSteps;
 use crate::{os, stats};
 
-/// A block ends at this size. Writing it holds up the next write for a tenth of a millisecond.
+/// A block ends at this size. Writing a block delays the next write by about 0.1 ms.
 const BLOCK_BYTES: u64 = 128 << 10;
 
-/// The pages of an unfinished block go to its file at this size.
+/// The buffered pages of an unfinished block are written to its file at this size.
 const BUFFER_BYTES: usize = 192 << 10;
 
-/// On a full disk, a block waits in memory up to this size. The room may come back.
+/// On a full disk, a block waits in memory up to this size, because space may become free again.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// A block that can wait leaves this much of the disk to the mark and the log.
+/// A block that can wait leaves this much disk space for the checkpoint record and the Raft log.
 const MARGIN_BYTES: u64 = 32 << 10;
 
-/// The default records nothing.
+/// The writing side of the undo log. The default value records nothing.
 #[derive(Default)]
 pub(in crate::db) struct UndoRecorder {
     pub(in crate::db) log: Arc<UndoLog>,
@@ -45,33 +57,35 @@ pub(in crate::db) struct UndoRecorder {
     /// The state after the last noted entry. `None` while nothing is recorded.
     pub(super) head: Option<PastPosition>,
     block: OpenBlock,
-    /// The page that is being changed, as it was.
+    /// The old form of the page that is being changed.
     old: Vec<u8>,
-    /// The body of the entry that is being applied, if it records a step of the clock.
+    /// The body of the entry that is being applied, if that entry records a clock step.
     pub(super) clock_step: Option<Vec<u8>>,
     clock: Option<ClockSteps>,
-    /// The start or the last step of the clock, and the last entry before it.
+    /// The time of the node's start or of the last clock step, and the last entry before that time.
     steady_since: Option<(Instant, Index)>,
-    /// Whether the last block has failed, so that a lasting error is logged once.
+    /// Whether writing the last block failed, so that a persistent error is logged only once.
     has_failed: bool,
 }
 
+/// The block that is being filled. Offsets are relative to the start of the block.
 #[derive(Default)]
 struct OpenBlock {
-    /// That of the noted entries.
+    /// The span of the entries that have been noted.
     span: Option<PastSpan>,
     entries: Vec<u8>,
     /// The time of the entry that is being applied.
     time: i64,
-    /// The pages that follow the `written` bytes.
+    /// The buffered page records, which follow the `written` bytes that are already in the file.
     pages: Vec<u8>,
     written: u64,
-    /// The bytes of pages that belong to noted entries, and to all finished steps.
+    /// The end of the page records that belong to noted entries.
     noted: u64,
+    /// The end of the page records that belong to finished steps.
     finished: u64,
-    /// Finished steps without an entry, each with the page count after it.
+    /// Finished steps whose entry is not noted yet, each with the page count after it.
     steps: VecDeque<(PagesSummary, u32)>,
-    /// The checksum of what is written of the unfinished step.
+    /// The checksum of the part of the unfinished step that is already in the file.
     sum: u32,
     file: Option<BlockFile>,
 }
@@ -79,7 +93,7 @@ struct OpenBlock {
 struct BlockFile {
     file: File,
     path: Arc<Path>,
-    /// Where the block begins. 0 in a new segment.
+    /// The file offset of the block, which is 0 in a new segment.
     offset: u64,
 }
 
@@ -92,11 +106,12 @@ impl OpenBlock {
         crc32c::crc32c_append(self.sum, &self.pages[self.buffered_before(self.finished)..])
     }
 
-    /// Continues the last segment if it has room, or else begins one.
+    /// Appends to the last segment if that is small and recent enough, and otherwise begins a new
+    /// one.
     fn open_file(&self, log: &UndoLog) -> io::Result<BlockFile> {
         let free = os::free_bytes(&log.folder).unwrap_or(u64::MAX);
         let (list, time) = (log.lock(), self.span.map_or(self.time, |it| it.end.time));
-        // Room is given up by whole segments, so a crowded disk needs smaller ones.
+        // Space is freed in whole segments, so a nearly full disk needs smaller segments.
         let bytes_max = list.limits.bytes_max.min(free.saturating_add(list.bytes()));
         let (path, offset) = match list.segments.last() {
             Some(last)
@@ -110,8 +125,9 @@ impl OpenBlock {
         Ok(BlockFile { file: log.create(&path)?, path, offset })
     }
 
-    /// Whether to write what is buffered. A block that cannot wait takes the room of the oldest
-    /// segments, because all of them would be lost without it.
+    /// Returns whether to write the buffer now, or to wait for free space. A block that is too
+    /// large to wait deletes the oldest segments, because losing the block would leave a gap and so
+    /// lose all of them.
     fn find_room(&self, log: &UndoLog) -> bool {
         let buffered = self.pages.len() + self.entries.len();
         let lacking = (buffered as u64 + MARGIN_BYTES).saturating_sub(log.free_bytes());
@@ -134,7 +150,7 @@ impl OpenBlock {
         Ok(open)
     }
 
-    /// Completes the block, and shows it to readers.
+    /// Completes the block, and makes it visible to readers.
     fn write(&mut self, own: PastSpan, log: &UndoLog) -> io::Result<()> {
         let (noted, entries) = (self.noted, std::mem::take(&mut self.entries));
         let BlockFile { file, path, offset } = self.write_pages(log)?;
@@ -166,7 +182,8 @@ impl UndoRecorder {
         self.head.is_some()
     }
 
-    /// Comes before the entries of this time. A block expires as a whole, so an old one ends here.
+    /// Call this before applying entries with the timestamp `time`. A block expires as a whole, so
+    /// the open block is ended if it is much older.
     pub(in crate::db) fn begin_entries(&mut self, time: i64) {
         if self.block.span.is_some_and(|it| !self.limits.are_close(it.first.time, time)) {
             self.end_block();
@@ -174,7 +191,7 @@ impl UndoRecorder {
         self.block.time = time;
     }
 
-    /// Drops what a failed step has left.
+    /// Begins a step, and discards any pages that a failed step has left.
     pub(in crate::db) fn begin_step(&mut self) {
         let block = &mut self.block;
         block.pages.truncate(block.buffered_before(block.finished));
@@ -188,14 +205,14 @@ impl UndoRecorder {
         }
     }
 
-    /// Takes a page just before it is changed.
+    /// Remembers a page just before it is changed.
     pub(in crate::db) fn before_change(&mut self, page: &[u8]) {
         if self.is_on() {
             page.clone_into(&mut self.old);
         }
     }
 
-    /// Takes the same page afterwards, with what it has added to the chain.
+    /// Records the page from `before_change`, given its new form and its checksums (`sums`).
     pub(in crate::db) fn after_change(&mut self, number: u32, page: &[u8], sums: u64) {
         if !self.is_on() {
             return;
@@ -212,7 +229,8 @@ impl UndoRecorder {
         self.old = old;
     }
 
-    /// Stands for both calls above, if the old form is packed already. It must not be page 1.
+    /// Replaces `before_change` and `after_change` when the old form is already packed. Must not be
+    /// used for page 1.
     pub(in crate::db) fn packed_change(&mut self, number: u32, packed: &[u8], sums: u64) {
         if self.is_new(number) {
             self.put(number, PageRole::ChainOnly, sums, &[], &[]);
@@ -226,7 +244,7 @@ impl UndoRecorder {
         pages.or(self.head.map(|head| head.pages)).is_some_and(|pages| number > pages)
     }
 
-    /// Takes both forms of a page, apart from the chain.
+    /// Records the old and new form of a page that is not part of the chain checksum.
     pub(super) fn replace(&mut self, number: u32, old: &mut [u8], new: &mut [u8]) {
         if number == 1 {
             format::normalize_header(old);
@@ -237,7 +255,7 @@ impl UndoRecorder {
         }
     }
 
-    /// Takes a page that the database loses.
+    /// Records a page that the database loses because it shrinks.
     pub(in crate::db) fn lose(&mut self, number: u32, old: &mut [u8]) {
         let Some(head) = self.head else { return };
         if number == 1 {
@@ -277,12 +295,12 @@ impl UndoRecorder {
         }
     }
 
-    /// What the unfinished step has recorded.
+    /// The bytes that the unfinished step has recorded so far.
     pub(super) fn step_bytes(&self) -> u64 {
         self.block.written + self.block.pages.len() as u64 - self.block.finished
     }
 
-    /// Ends a step after which the database has this many pages.
+    /// Ends a step. `pages` is the database's page count afterwards.
     pub(in crate::db) fn end_step(&mut self, nonce: u64, pages: u32) {
         if self.is_on() {
             let (bytes, block) = (self.step_bytes(), &mut self.block);
@@ -291,7 +309,8 @@ impl UndoRecorder {
         }
     }
 
-    /// Notes the entry that has led to `standing`. With a `body`, the oldest step is its own.
+    /// Confirms the entry that has produced the state `applied`. If `body` is given, the oldest
+    /// finished step belongs to this entry.
     pub(in crate::db) fn note_entry(&mut self, standing: &Standing, body: Option<&[&[u8]]>) {
         let Some(head) = self.head else { return };
         let has_changed = standing.changed == standing.applied;
@@ -327,20 +346,21 @@ impl UndoRecorder {
         self.head = Some(after);
     }
 
-    /// Drops the steps that have got no entry, and writes the block if it is due.
+    /// Discards the steps whose entry was never noted, and writes the block if it is due.
     pub(in crate::db) fn end_entries(&mut self) {
         self.block.steps.clear();
         self.block.finished = self.block.noted;
         self.begin_step();
         let bytes = self.block.noted + self.block.entries.len() as u64;
         let is_large = bytes >= BLOCK_BYTES.min(self.limits.segment_bytes());
-        // After an error, each write must learn whether it is kept.
+        // After an error, write every block immediately to learn whether recording works again.
         if is_large || self.block.file.is_some() || self.has_failed {
             self.end_block();
         }
     }
 
-    /// Hands all noted entries to the kernel, if the disk has room. No step may be under way.
+    /// Writes the records of all noted entries without a sync, if the disk has space. No step may
+    /// be in progress.
     pub(in crate::db) fn end_block(&mut self) {
         if let Some(span) = self.block.span {
             if !self.block.find_room(&self.log) {
@@ -356,7 +376,7 @@ impl UndoRecorder {
         }
     }
 
-    /// Stops after an error.
+    /// If `result` is an error, logs it and discards the undo log.
     pub(in crate::db) fn check(&mut self, result: io::Result<()>) {
         let Err(error) = result else { return };
         if !std::mem::replace(&mut self.has_failed, true) {
@@ -365,7 +385,7 @@ impl UndoRecorder {
         self.stop();
     }
 
-    /// Removes all records, and makes none until `continue_at`.
+    /// Deletes all records, and records nothing until `continue_at` is called.
     pub(super) fn stop(&mut self) {
         if let Some(open) = std::mem::take(&mut self.block).file {
             undo_log::discard(&open.path, OpenReads::Fail);
@@ -374,7 +394,7 @@ impl UndoRecorder {
         self.log.lock().end_at(None);
     }
 
-    /// Goes on from `position`, with those written records that lead there.
+    /// Continues recording at `position`, keeping only the written records that lead there.
     pub(super) fn continue_at(&mut self, position: Option<PastPosition>) {
         if self.head != position {
             (self.block, self.head) = (OpenBlock::default(), position);
@@ -392,7 +412,7 @@ impl UndoRecorder {
         list.remove_surplus(OpenReads::Fail);
     }
 
-    /// Removes what is too old. It writes nothing.
+    /// Deletes the records that are too old. Writes nothing.
     pub(super) fn expire(&mut self) {
         let (now, at, limits) = (os::unix_milliseconds(), os::now(), self.limits);
         let mut list = self.log.lock();

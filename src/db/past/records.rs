@@ -1,4 +1,8 @@
-//! Goes through the entries of the undo log, the newest first.
+//! Reads the records of the undo log (the old form of each changed page), newest entry first.
+//!
+//! A reader works on an `UndoView`, a copy of the segment list, so that the writer can append and
+//! expire segments concurrently. Damage is reported to `UndoLog::failure`, which shortens the undo
+//! log so that it begins after the damage.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +15,7 @@ use crate::db::history;
 use crate::os::fs::File;
 use crate::raft::Index;
 
-/// The segments as they were at one time. An address counts bytes from the start of the first.
+/// The list of segments at one instant. An *address* is a byte offset into their concatenation.
 pub(super) struct UndoView {
     pub(super) log: Arc<UndoLog>,
     pub(super) segments: Vec<ViewedSegment>,
@@ -20,7 +24,8 @@ pub(super) struct UndoView {
 pub(super) struct ViewedSegment {
     pub(super) listed: UndoSegment,
     address: u64,
-    /// It stays open, so a read goes on when the segment expires.
+    /// Opened on first use and then kept open, so that a read can continue after the segment
+    /// expires.
     file: OnceLock<File>,
 }
 
@@ -53,12 +58,13 @@ impl UndoView {
         found.ok_or_else(|| self.log.lock().too_old())
     }
 
-    /// The entries from `up_to` down to the one that follows `after`.
+    /// Iterates over the records of the entries from `up_to` down to `after + 1`.
     pub(super) fn records(self: &Arc<Self>, after: Index, up_to: Index) -> UndoRecords {
         UndoRecords { view: Arc::clone(self), after, next: up_to, reached: None, block: Vec::new() }
     }
 
-    /// Shows each page of an entry with its address, and checks them all.
+    /// Calls `visit` with the header and address of each page of an entry, and verifies all of
+    /// them.
     pub(super) fn visit_pages(
         &self,
         record: &UndoRecord,
@@ -70,7 +76,7 @@ impl UndoView {
         visited.map_err(|why| self.log.failure(&segment.listed.path, record.after, &why))
     }
 
-    /// Reads the bytes at an address that `visit_pages` has shown.
+    /// Reads the bytes at an address that `visit_pages` has reported.
     pub(super) fn read(&self, address: u64, length: u64) -> Result<Vec<u8>, PastError> {
         let segment = &self.segments[self.segments.partition_point(|it| it.address <= address) - 1];
         let (offset, UndoSegment { path, span, .. }) = (address - segment.address, &segment.listed);
@@ -79,14 +85,14 @@ impl UndoView {
     }
 }
 
-/// It ends after an error.
+/// An iterator over records, newest first. It ends after the first error.
 pub(super) struct UndoRecords {
     view: Arc<UndoView>,
     after: Index,
     next: Index,
-    /// Where the last block began: the state, and the offset in its file.
+    /// The state and the file offset at the start of the most recently read block.
     reached: Option<(PastPosition, u64)>,
-    /// What is left of that block.
+    /// The records of that block that have not been returned yet.
     block: Vec<UndoRecord>,
 }
 
@@ -110,7 +116,8 @@ impl UndoRecords {
         };
         let block = read(self.next);
         if block.is_err() && self.next < intact.id.index {
-            // Blocks were skipped. Reading each finds where the damage is, and keeps all after it.
+            // Blocks were skipped. Read them all to locate the damage, so that everything after it
+            // is kept.
             self.view.records(self.next - 1, intact.id.index).try_for_each(|it| it.map(drop))?;
         }
         self.block = block.map_err(|why| self.view.log.failure(path, intact, &why))?;
@@ -142,7 +149,8 @@ impl UndoLog {
         UndoView::of(self, self.lock().segments.clone())
     }
 
-    /// The statements of each entry from `last` backwards. An error says why there are no more.
+    /// Yields the statements of each entry from `last` backwards. An error explains why no older
+    /// entries are available.
     pub(crate) fn changes(
         self: &Arc<Self>,
         last: Index,

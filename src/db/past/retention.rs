@@ -1,7 +1,9 @@
-//! Decides which segments must go. They always go from the oldest on.
+//! Decides which undo log segments to delete, given the limits on age and size. Segments are always
+//! deleted oldest first, because the undo log must have no gaps.
 //!
-//! A wrong clock expires nothing. After a start or a step of the clock, a segment can therefore
-//! stay until the node has run for `past-keep`.
+//! A wrong clock must not expire anything, so a segment's age is also estimated from the time for
+//! which the node has run (`surely_expired`). After a start or a clock step, a segment can
+//! therefore stay until the node has run for `past-keep`.
 
 use std::time::Duration;
 
@@ -10,39 +12,42 @@ use crate::os;
 use crate::raft::Index;
 use crate::util::clock_steps::SKEW_MAX_MS;
 
-/// A segment takes this part of the allowed size and time, so the past ends close to its limits.
+/// A segment covers at most `1 / SEGMENTS` of the allowed size and age, so that deleting whole
+/// segments keeps the undo log close to its limits.
 const SEGMENTS: u32 = 32;
 
-/// A smaller file would take as much of the disk.
+/// A smaller file would occupy the same disk space.
 const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 
-/// Finding a time reads all entries of one segment.
+/// Limits the cost of finding a time, which reads all entries of one segment.
 const SEGMENT_BYTES_MAX: u64 = 32 << 20;
 
-/// A segment holds a large change if it exceeds this part of the allowed size.
+/// A segment counts as a large change if it exceeds `1 / LARGE_SHARE` of the allowed size.
 const LARGE_SHARE: u64 = 4;
 
-/// So many large changes are kept beside the allowed size: two mistakes, and their reverts.
+/// This many large changes are kept in addition to the allowed size: enough for two mistakes and
+/// their reverts.
 const LARGE_KEPT: usize = 4;
 
-/// A pause between two segments counts as this part of the allowed age at most. A longer one may
-/// be the error of a clock.
+/// A pause between two segments counts as at most `1 / PAUSE_SHARE` of the allowed age, because a
+/// longer pause may be a clock error.
 const PAUSE_SHARE: i64 = 8;
 
-/// A smaller past is no cause of a lack of room, and no message offers a smaller limit.
+/// A smaller undo log is not blamed for a full disk, and no message suggests a smaller limit.
 pub(super) const OFFERED_BYTES_MIN: u64 = 1 << 20;
 
-/// An offered limit frees at least this part of the past. The next refusal offers a lower one.
+/// A suggested limit frees at least `1 / FREED_SHARE` of the undo log. The next refused write
+/// suggests a lower limit.
 const FREED_SHARE: u64 = 3;
 
-/// The default keeps nothing.
+/// The retention limits of the undo log. The default keeps nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PastLimits {
     pub(crate) keep: Duration,
     pub(crate) bytes_max: u64,
     /// The free disk space below which the node refuses writes.
     pub(crate) free_bytes_min: u64,
-    /// Nothing of this entry or an earlier one may be kept.
+    /// No record of this entry or an earlier one may be kept (`quorlite history --forget`).
     pub(crate) forgotten: Index,
 }
 
@@ -55,7 +60,7 @@ impl PastLimits {
         (self.bytes_max / u64::from(SEGMENTS)).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
     }
 
-    /// Whether entries of these times may expire together.
+    /// Whether entries with these two timestamps are close enough in time to expire together.
     pub(crate) fn are_close(&self, one: i64, other: i64) -> bool {
         !self.is_on() || Duration::from_millis(one.abs_diff(other)) <= self.keep / SEGMENTS
     }
@@ -64,7 +69,8 @@ impl PastLimits {
         now.saturating_sub(time) > os::milliseconds(self.keep)
     }
 
-    /// The size of each segment. A large change is the likeliest mistake, so the newest count as 0.
+    /// The size that each segment counts towards the limit. The newest large changes count as 0,
+    /// because a large change is the most likely mistake to need reverting.
     pub(super) fn ordinary_sizes(&self, segments: &[UndoSegment]) -> Vec<u64> {
         let mut counted: Vec<u64> = segments.iter().map(|it| it.bytes).collect();
         let large = counted.iter_mut().rev().filter(|it| **it > self.bytes_max / LARGE_SHARE);
@@ -72,7 +78,8 @@ impl PastLimits {
         counted
     }
 
-    /// An allowed size that frees a good part of the past, and how many segments it removes.
+    /// Suggests a size limit that frees a substantial part of the undo log. Returns the limit and
+    /// the number of segments that it would delete.
     pub(super) fn smaller_size(&self, segments: &[UndoSegment]) -> Option<(u64, usize)> {
         let bytes = |count: usize| segments[..count].iter().map(|it| it.bytes).sum::<u64>();
         let all = bytes(segments.len());
@@ -82,15 +89,16 @@ impl PastLimits {
             .find(|(_, count)| bytes(*count) >= all / FREED_SHARE)
     }
 
-    /// How many segments exceed the allowed size, or hold what is forgotten.
+    /// The number of oldest segments to delete because of the size limit or `forgotten`.
     pub(super) fn surplus(&self, segments: &[UndoSegment]) -> usize {
         let counted = self.ordinary_sizes(segments);
         let forgotten = segments.iter().rposition(|it| it.span.first.entry <= self.forgotten);
         beyond(counted.into_iter(), self.bytes_max).max(forgotten.map_or(0, |at| at + 1))
     }
 
-    /// How many segments are too old whatever the clock shows. It has run for `steady` without a
-    /// step. `times` are those of the segments from before that.
+    /// The number of oldest segments that are too old regardless of what the clock shows. The clock
+    /// has run without a step for `steady`, and `times` are the end times of the segments from
+    /// before that period.
     pub(super) fn surely_expired(&self, times: &[i64], steady: Duration) -> usize {
         let (keep, mut age) = (os::milliseconds(self.keep), os::milliseconds(steady));
         if age > keep {
@@ -103,7 +111,8 @@ impl PastLimits {
         times.windows(2).rev().skip_while(is_young).count()
     }
 
-    /// How many segments are too old. One that a wrong clock has dated goes with the next.
+    /// The number of oldest segments that are too old by the clock. A segment that is dated in the
+    /// future expires together with the next one.
     pub(super) fn expired(&self, segments: &[UndoSegment], now: i64) -> usize {
         let is_old = |it: &UndoSegment| self.is_expired(it.span.end.time, now);
         let is_misdated = |it: &UndoSegment| it.span.end.time > now.saturating_add(SKEW_MAX_MS);
@@ -112,14 +121,14 @@ impl PastLimits {
     }
 }
 
-/// The bytes of the oldest segments that can go while more than `kept` ordinary bytes stay. The
-/// past has no gaps, so a large change protects all that follows it.
+/// The bytes of the oldest segments that can be deleted while more than `kept` ordinary bytes
+/// remain. The undo log has no gaps, so a large change protects all later segments.
 pub(super) fn replaceable(ordinary_sizes: &[u64], kept: u64) -> u64 {
     let count = beyond(ordinary_sizes.iter().copied(), kept).saturating_sub(1);
     ordinary_sizes[..count].iter().take_while(|bytes| **bytes > 0).sum()
 }
 
-/// How many of the first sizes must go, so that the others have `bytes_max` at most.
+/// The number of leading `sizes` to drop so that the rest add up to at most `bytes_max`.
 pub(super) fn beyond(sizes: impl DoubleEndedIterator<Item = u64>, bytes_max: u64) -> usize {
     let mut bytes = 0;
     let fits = |size: &u64| {

@@ -1,4 +1,7 @@
-//! Reads and cuts one file of the undo log. Damage fails with `InvalidData` or `UnexpectedEof`.
+//! Reads and truncates one segment file of the undo log. A segment is a sequence of blocks that
+//! each end in a trailer (see `format`), so it is read backwards from its end.
+//!
+//! Damage is reported as an error of the kind `InvalidData` or `UnexpectedEof`.
 
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
@@ -17,10 +20,10 @@ use crate::raft::Index;
 
 pub(super) const EXTENSION: &str = "undo";
 
-/// Bytes read at a time. An entry may have gigabytes.
+/// The size of a read. The pages of one entry may amount to gigabytes.
 const READ_BYTES: usize = 64 << 10;
 
-/// A file, as far as its blocks are complete.
+/// A segment file, up to the end of its last complete block.
 #[derive(Clone, Debug)]
 pub(super) struct UndoSegment {
     pub(super) path: Arc<Path>,
@@ -28,19 +31,21 @@ pub(super) struct UndoSegment {
     pub(super) span: PastSpan,
 }
 
-/// A segment that ends at an earlier entry: the start of its file, and a new end.
+/// A segment cut off at an earlier entry: the first `kept` bytes of its file, followed by `tail`.
 pub(super) struct SegmentCut {
     pub(super) kept: u64,
     pub(super) tail: Vec<u8>,
     pub(super) span: PastSpan,
 }
 
-/// No name is used twice, because a reader may still look for a file that was removed.
+/// Returns a path for a new segment. No name is used twice, because a reader may still try to open
+/// a file that was deleted.
 pub(super) fn new_path(folder: &Path, first: Index) -> Arc<Path> {
     folder.join(format!("{first:020}-{:016x}.{EXTENSION}", os::random_u64())).into()
 }
 
-/// Opens a file for writing, and creates it if needed. It holds deleted data, so it is private.
+/// Opens a file for writing, and creates it if needed. Only the owner may read the file, because it
+/// contains deleted data.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
@@ -73,14 +78,15 @@ impl UndoSegment {
         self.span.start.id.index < entry && entry <= self.span.end.id.index
     }
 
-    /// Writes a start that has moved into the last trailer.
+    /// Rewrites the last trailer after `span.start` has moved forward. Does nothing if that would
+    /// change the file's length.
     pub(super) fn save_start(&self) -> io::Result<()> {
         let file = File::options().read(true).write(true).open(&self.path)?;
         let SegmentCut { kept, tail, .. } = self.cut(&file, self.span.end.id.index)?;
         if kept + tail.len() as u64 == self.bytes { file.write_all_at(&tail, kept) } else { Ok(()) }
     }
 
-    /// Describes the segment without the entries after `last`. It changes nothing.
+    /// Computes the segment without the entries after `last`. Does not modify the file.
     pub(super) fn cut(&self, file: &File, last: Index) -> io::Result<SegmentCut> {
         let (mut trailer, records) = block_up_to(file, self.bytes, last)?;
         let mut entries = Vec::new();
@@ -107,7 +113,8 @@ pub(super) fn trailer(file: &File, end: u64) -> io::Result<(BlockTrailer, u64)> 
     BlockTrailer::decode(&bytes, offset).ok_or_else(bad)
 }
 
-/// Goes back from `end` to the block with the entry `last`, and returns its entries up to that.
+/// Searches backwards from the offset `end` for the block that contains entry `last`. Returns the
+/// block's trailer and its records up to that entry.
 pub(super) fn block_up_to(
     file: &File,
     mut end: u64,
@@ -129,7 +136,8 @@ pub(super) fn block_up_to(
     Ok((found, records))
 }
 
-/// A part of a file that other threads read too, and the checksum of what was read.
+/// Reads a range of a file and computes its checksum. Reads are positional, because other threads
+/// share the file.
 struct SummedPart<'f> {
     file: &'f File,
     left: Range<u64>,
@@ -147,8 +155,8 @@ impl Read for SummedPart<'_> {
     }
 }
 
-/// Shows each page of an entry with its offset. Fails afterwards if they are damaged, or if they
-/// do not give the entry's step of the chain.
+/// Calls `visit` with the header and offset of each page of an entry. Fails afterwards if the pages
+/// are damaged, or if their checksums do not reproduce the entry's chain checksum.
 pub(super) fn visit_pages(
     file: &File,
     record: &UndoRecord,

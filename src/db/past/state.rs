@@ -1,4 +1,9 @@
-//! Takes single pages of a pinned database back to an earlier entry.
+//! Reconstructs single pages of a historical state from a snapshot and the undo log.
+//!
+//! `reach` first verifies and indexes the records of all entries after the wanted one. A read then
+//! takes the page from the snapshot, and applies that page's undo records from newest to oldest.
+//! The *depth* of a state is the number of entries between it and the snapshot. Reconstructed pages
+//! are cached, so a walk backwards through the entries applies each record only once.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,16 +22,17 @@ use crate::db::write::changes::sums;
 use crate::raft::Index;
 use crate::{memory, os};
 
-/// The memory of the index, and again of the kept pages. Each further reader gets less: it cannot
-/// wait for the pool, because its own query would then wait for what it holds.
+/// The memory for the page index, and the same amount again for cached pages. Each additional
+/// reader gets less instead of waiting for the memory pool, because its own query would then wait
+/// for memory that the reader holds.
 const MEMORY_BYTES: usize = 8 << 20;
 
-/// With less, the index of a long past has so many runs that they take more.
+/// With less memory, the index of a long undo log has so many runs that they use even more.
 const MEMORY_BYTES_MIN: usize = 256 << 10;
 
 static READERS: AtomicUsize = AtomicUsize::new(0);
 
-/// A snapshot, and the undo log that leads to it.
+/// A snapshot, and the undo records that lead up to it.
 pub(super) struct PinnedPast {
     pub(super) snapshot: Snapshot,
     pub(super) newest: PastPosition,
@@ -36,23 +42,24 @@ pub(super) struct PinnedPast {
 
 struct KnownPages {
     index: PageIndex,
-    /// The oldest state that the index gives.
+    /// The oldest state that the index covers.
     reached: PastPosition,
-    /// Why it cannot go further. It may hold a part of the next entry.
+    /// The error that prevents indexing older entries. The index may hold part of the failed entry.
     failure: Option<PastError>,
     kept: KeptPages,
 }
 
-/// Pages by their number and by how many entries were taken back. A walk goes on from them.
+/// Reconstructed pages by page number and depth. Reads of older states continue from them.
 #[derive(Default)]
 struct KeptPages {
-    /// The second takes the place of the first when it is full.
+    /// The old and the young generation. The young one replaces the old one when it is full.
     generations: [BTreeMap<(u32, u32), Vec<u8>>; 2],
     bytes_max: usize,
 }
 
 impl KeptPages {
-    /// Removes the form of a page that is closest to `depth` and not older.
+    /// Removes and returns the cached form of `page` with the greatest depth up to `depth`,
+    /// together with that depth.
     fn take(&mut self, page: u32, depth: u32) -> Option<(u32, Vec<u8>)> {
         let nearest = self.generations.iter().map(|it| it.range((page, 0)..=(page, depth)));
         let key = nearest.filter_map(|mut forms| Some(*forms.next_back()?.0)).max()?;
@@ -83,7 +90,7 @@ impl PinnedPast {
         u32::try_from(self.newest.id.index - entry).map_err(PastError::unavailable)
     }
 
-    /// Checks and indexes the records of all entries after `entry`.
+    /// Verifies and indexes the records of all entries after `entry`.
     pub(super) fn reach(&self, entry: Index) -> Result<(), PastError> {
         let known = &mut *os::lock(&self.known);
         if known.failure.is_none() {
@@ -114,7 +121,7 @@ impl PinnedPast {
         Ok(())
     }
 
-    /// Empty if the pinned database has no such page.
+    /// Reads a page of the snapshot. The result is empty if the snapshot has no such page.
     fn newest_page(&self, number: u32) -> io::Result<Vec<u8>> {
         if number > self.newest.pages {
             return Ok(Vec::new());
@@ -127,7 +134,7 @@ impl PinnedPast {
         Ok(page)
     }
 
-    /// Reads a page as it was after `entry`, which must have been reached.
+    /// Reads a page as it was after `entry`. `reach` must have succeeded for that entry.
     fn read(&self, number: u32, entry: Index, into: &mut [u8]) -> io::Result<()> {
         let wanted = self.depth(entry).map_err(io::Error::other)?;
         let KnownPages { index, kept, .. } = &mut *os::lock(&self.known);
@@ -150,7 +157,8 @@ impl PinnedPast {
             return Err(bad());
         }
         into.copy_from_slice(&page);
-        // A walk reads both sides of an entry, in either order.
+        // Cache both forms, because a walk reads the states before and after an entry in either
+        // order.
         for (depth, page) in [(newer_depth, newer), (depth, page)] {
             if depth > 0 {
                 kept.put(number, depth, page);
@@ -166,7 +174,8 @@ impl Drop for PinnedPast {
     }
 }
 
-/// Makes `old` from `new`. Returns `None` unless both have the record's checksums.
+/// Applies a page record to `new` to rebuild `old`. Returns `None` unless both forms match the
+/// record's checksums.
 pub(super) fn take_back(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<()> {
     let (head, packed) = record.split_first_chunk()?;
     let head = PageHead::decode(head)?;
@@ -175,7 +184,7 @@ pub(super) fn take_back(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<
     (sums(crc32c::crc32c(old), new) == head.sums).then_some(())
 }
 
-/// The database at a position that has been reached.
+/// The pages of the database at a position for which `reach` has succeeded.
 pub(super) struct PastPages(pub(super) Arc<PinnedPast>, pub(super) PastPosition);
 
 impl StatePages for PastPages {

@@ -1,4 +1,5 @@
-//! Compares each past state with the pages that the database had then.
+//! Tests of the undo log. Most compare each historical state with a copy of the database that was
+//! taken at the time.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,7 +25,7 @@ use crate::raft::EntryId;
 const LIMITS: PastLimits =
     PastLimits { keep: Duration::MAX, bytes_max: 8 << 20, free_bytes_min: 0, forgotten: 0 };
 
-/// `?` becomes a random number.
+/// Statement templates, in which `?` becomes a random number.
 const STATEMENTS: &[&str] = &[
     "INSERT INTO t(a, b) VALUES(?, randomblob(? * 9))",
     "INSERT INTO t(a, b) SELECT ? * value % 997, randomblob(60) FROM generate_series(1, 90)",
@@ -121,7 +122,7 @@ impl PastWorld {
         }
     }
 
-    /// Loses all that is in memory.
+    /// Simulates a crash: drops everything in memory, reopens the database and replays the log.
     fn restart(self) -> Self {
         let Self { machine, log, states, folder } = self;
         drop(machine);
@@ -130,7 +131,8 @@ impl PastWorld {
         world
     }
 
-    /// Counts the states that are given. They must be exact, and must be the newest ones.
+    /// Counts the states that the undo log provides, and asserts that they are exact and are the
+    /// newest ones.
     fn exact_states(&mut self) -> usize {
         let past = self.past();
         let is_given = |(entry, expected): &(&u64, &Vec<u8>)| {
@@ -247,7 +249,7 @@ fn only_running_time_and_short_pauses_make_a_segment_surely_old() {
     assert_eq!(count(&[0, 5, 90_000, 10], 60), 0);
 }
 
-/// Checksums would stop nearly all of these bytes before the decoders.
+/// Calls the decoders directly, because checksums would reject nearly all of this input first.
 #[test]
 fn no_bytes_make_a_decoder_panic() {
     let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(3));
@@ -340,7 +342,7 @@ fn a_leader_with_prepared_pages_has_the_states_and_the_past_of_a_follower() {
         world.run_any(&mut random, STATEMENTS);
     }
     assert_eq!(world.exact_states(), world.states.len(), "as drafted");
-    // A restart has no draft, so it decodes each entry.
+    // After a restart there is no draft with prepared pages, so each entry is decoded.
     let mut world = world.restart();
     assert_eq!(world.exact_states(), world.states.len(), "as decoded");
 }

@@ -1,15 +1,19 @@
-//! Finds the state that the database had at a time. The rule is in `util::clock_record`.
+//! Finds the entry in the undo log whose state the database had at a given wall-clock time.
+//!
+//! The clock may have been set back or forward, so a time can occur more than once. This module
+//! collects every entry at which the timestamps cross the wanted time, and `util::clock_record`
+//! chooses among them.
 
 use super::error::{PastError, PastPoint, shown};
 use crate::util::clock_record::{ClockRecord, ClockStep, DatedEntry, TimeCrossing, WantedTime};
 
-/// Takes the entries from the newest backwards. Those may be left out whose two states both lie on
-/// one side of the time, unless the clock has stepped there.
+/// A search that is fed entries from the newest backwards. The caller may skip an entry whose
+/// states before and after both lie on the same side of the time, unless the clock stepped there.
 pub(super) struct TimeSearch {
     time: i64,
     now: i64,
     pub(super) record: ClockRecord,
-    /// The newest comes first.
+    /// Newest first.
     crossings: Vec<TimeCrossing>,
 }
 

@@ -1,4 +1,9 @@
-//! The list of segments. Only the writer appends to it, and any thread may shorten it.
+//! The list of segment files that make up the undo log, which holds the old form of changed pages
+//! for time travel. All threads share the list.
+//!
+//! Only the writer thread appends segments. Any thread may delete the oldest ones, for example
+//! after it finds damage or to free disk space. The list never has a gap: each segment begins at
+//! the state where the previous one ends.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
@@ -16,7 +21,7 @@ use crate::storage::{durable, pacing};
 use crate::util::advice::advice;
 use crate::util::sort;
 
-/// The default is off.
+/// The shared handle of the undo log. The default value is disabled.
 #[derive(Debug, Default)]
 pub(crate) struct UndoLog {
     pub(super) folder: PathBuf,
@@ -26,7 +31,7 @@ pub(crate) struct UndoLog {
 #[derive(Debug, Default)]
 pub(super) struct SegmentList {
     pub(super) limits: PastLimits,
-    /// The oldest first. Each begins where the one before it ends.
+    /// Oldest first. Each segment begins where the previous one ends.
     pub(super) segments: Vec<UndoSegment>,
     /// Where the next block begins. `None` while nothing is recorded.
     pub(super) end: Option<PastPosition>,
@@ -34,11 +39,12 @@ pub(super) struct SegmentList {
     written_out: Index,
 }
 
-/// What becomes of the reads of a segment that is removed.
+/// What happens to running reads of a segment that is deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpenReads {
     Finish,
-    /// They fail, because an open file would keep its data and its disk space.
+    /// The file is truncated so that reads fail, because an open file would otherwise keep its data
+    /// and its disk space.
     Fail,
 }
 
@@ -87,7 +93,7 @@ impl SegmentList {
     }
 }
 
-/// Makes a segment and its file end at `end`. Fails if it does not lead there.
+/// Truncates a segment and its file at `end`. Fails if the segment does not contain that state.
 fn shorten(segment: &mut UndoSegment, end: PastPosition) -> io::Result<()> {
     let elsewhere = || damaged("it leads to another state");
     if !segment.holds(end.id.index) {
@@ -106,7 +112,7 @@ fn shorten(segment: &mut UndoSegment, end: PastPosition) -> io::Result<()> {
 }
 
 impl UndoLog {
-    /// Finds the records in `folder` that lead to `end`, and removes all others.
+    /// Finds the records in `dir` that lead to `end`, and deletes all others.
     pub(super) fn open(folder: PathBuf, end: Option<PastPosition>) -> Arc<Self> {
         let mut list = SegmentList::default();
         for path in fs::read_dir(&folder).into_iter().flatten().flatten().map(|it| it.path()) {
@@ -151,7 +157,8 @@ impl UndoLog {
         self.lock().limits
     }
 
-    /// Also creates the folder, which an operator may remove at any time.
+    /// Opens or creates a segment file. Also creates the directory, because an operator may delete
+    /// it at any time.
     pub(super) fn create(&self, path: &Path) -> io::Result<File> {
         segment::create(path).or_else(|_| {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
@@ -163,7 +170,7 @@ impl UndoLog {
         os::free_bytes(self.folder.parent().unwrap_or(&self.folder)).unwrap_or(u64::MAX)
     }
 
-    /// Its size without the newest large changes.
+    /// The size of the undo log without its newest large changes, which are exempt from the limit.
     pub(crate) fn ordinary_bytes(&self) -> u64 {
         let list = self.lock();
         list.limits.ordinary_sizes(&list.segments).iter().sum()
@@ -184,7 +191,8 @@ impl UndoLog {
             .sum()
     }
 
-    /// Tells a user who lacks room how to shorten the past, and what that costs.
+    /// Returns a message for a user who is short of disk space: how to shorten the undo log, and
+    /// which writes can then no longer be reverted. `None` if the undo log is too small to matter.
     pub(crate) fn shortening_advice(&self) -> Option<String> {
         let list = self.lock();
         let bytes = Some(list.bytes()).filter(|bytes| *bytes >= retention::OFFERED_BYTES_MIN)?;
@@ -201,7 +209,7 @@ impl UndoLog {
         ))
     }
 
-    /// Removes the fewest of the oldest segments that free `bytes`.
+    /// Deletes the oldest segments until at least `bytes` are freed, or none is left.
     pub(crate) fn give_up(&self, bytes: u64) {
         let mut list = self.lock();
         let sizes = list.segments.iter().map(|it| it.bytes);
@@ -214,20 +222,21 @@ impl UndoLog {
         }
     }
 
-    /// Sends new records to the device without a sync of their own. The sync of the mark that
-    /// follows then usually makes them survive a power cut.
+    /// Writes new records back to the device without syncing them. The following sync of the
+    /// checkpoint record (`Mark`) then usually makes them survive a power cut.
     pub(in crate::db) fn write_out(&self) {
         let mut list = self.lock();
         let (segments, done) = (list.segments.clone(), list.written_out);
         list.written_out = list.end.map_or(0, |end| end.id.index);
         drop(list);
         for segment in segments.iter().filter(|it| it.span.end.id.index > done) {
-            // A reader finds what an error here has lost.
+            // Errors are ignored, because a reader detects lost data by its checksums.
             drop(File::open(&segment.path).and_then(|it| pacing::write_in_pieces(&it)));
         }
     }
 
-    /// Explains a failed read of a segment. After damage, the past begins at `intact`.
+    /// Converts a failed read of a segment into an `UndoError`. If the cause is damage, also
+    /// shortens the undo log so that it begins at `intact`.
     pub(super) fn failure(&self, path: &Path, intact: PastPosition, why: &io::Error) -> PastError {
         use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
         let mut list = self.lock();

@@ -1,6 +1,9 @@
 //! Cancels queries on timeout, kill, client disconnect, an overlong read transaction or shutdown.
 //!
-//! The progress handler polls this state while a query runs. The sender polls it while blocked.
+//! Each read connection has one `QueryCancellation`, which it shares with the pool so that other
+//! threads can abort its query. SQLite's progress handler polls this state while a query runs, and
+//! the code that sends rows polls it while blocked on the client. After an interrupt, `interrupted`
+//! reports the reason.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,12 +31,14 @@ pub(super) struct QueryCancellation {
     epoch: Instant,
     busy_since: AtomicU64,
     deadline: AtomicU64,
+    /// When to check next whether the client has disconnected.
     gone_next: AtomicU64,
     /// When the current send to the client began.
     sending_since: AtomicU64,
     aborted: AtomicBool,
     ended: AtomicU8,
     stopped: Arc<AtomicBool>,
+    /// Returns true once the client has disconnected.
     gone: Mutex<Option<Gone>>,
 }
 
@@ -62,7 +67,8 @@ impl QueryCancellation {
         self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
     }
 
-    /// Changes the client of a transaction, which has none between two requests.
+    /// Sets the disconnect check for a transaction that spans requests. Between two requests there
+    /// is no client.
     pub(super) fn set_client(&self, gone: Option<&Gone>) {
         *lock(&self.gone) = gone.map(Arc::clone);
     }
@@ -81,7 +87,8 @@ impl QueryCancellation {
         self.deadline.store(deadline, Ordering::Relaxed);
     }
 
-    /// Runs `send` and extends the deadline by the time it took.
+    /// Runs `send`, extends the deadline by the time it took, and returns its result, which is
+    /// false if sending failed.
     pub(super) fn while_sending(&self, send: impl FnOnce() -> bool) -> bool {
         let began = self.now();
         self.sending_since.store(began, Ordering::Relaxed);
@@ -98,7 +105,8 @@ impl QueryCancellation {
         is_sent
     }
 
-    /// Whether rows are still to be sent.
+    /// Whether the query should continue, because it has not been aborted or killed and the node is
+    /// not shutting down.
     pub(super) fn is_wanted(&self) -> bool {
         !self.aborted.load(Ordering::Relaxed)
             && !self.stopped.load(Ordering::Relaxed)
@@ -115,7 +123,7 @@ impl QueryCancellation {
         self.since(&self.sending_since)
     }
 
-    /// Ends the queries.
+    /// Makes the current queries fail at their next check.
     pub(super) fn abort(&self) {
         self.aborted.store(true, Ordering::Relaxed);
     }
@@ -142,7 +150,8 @@ impl QueryCancellation {
         gone
     }
 
-    /// Explains an interrupt. `Ok` is one statement's error message. `Err` aborts the whole set.
+    /// Returns the reason for an interrupt. `Ok` is one statement's error message. `Err` aborts the
+    /// whole set of queries.
     pub(super) fn interrupted(&self) -> Result<String, ReadError> {
         match self.ended.swap(NOT_ENDED, Ordering::Relaxed) {
             TIMED_OUT => Ok(TIMED_OUT_MESSAGE.to_owned()),

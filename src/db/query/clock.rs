@@ -1,21 +1,22 @@
-//! Gives queries the time that writes get.
+//! Makes queries read the same clock as writes.
 //!
-//! All read connections share one VFS, and a process can run several nodes. So the thread that uses
-//! a connection holds the clock of its pool.
+//! All read connections share one VFS, and a process can run several nodes, so the clock cannot be
+//! stored in the VFS. Instead, a thread that uses a connection stores the clock of that
+//! connection's pool in a thread-local.
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
 use crate::os;
 
-/// Returns the time in SQL, in Unix milliseconds.
+/// Returns the time that SQL sees, in Unix milliseconds.
 pub(super) type QueryClock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 thread_local! {
     static CURRENT: RefCell<Option<QueryClock>> = const { RefCell::new(None) };
 }
 
-/// Sets the clock for this thread's queries. `None` is the machine's.
+/// Sets the clock for this thread's queries. `None` selects the system clock.
 pub(super) fn set(clock: Option<&QueryClock>) {
     CURRENT.with_borrow_mut(|current| {
         if current.as_ref().map(Arc::as_ptr) != clock.map(Arc::as_ptr) {

@@ -1,8 +1,14 @@
-//! The pool of read-only connections.
+//! The pool of read-only connections on which a node runs queries.
 //!
-//! A read never waits for the writer. It sees the last commit as of its first step. One thread at a
-//! time borrows a connection. Each connection has a `QueryCancellation`, which its progress handler
-//! polls to cancel queries.
+//! A request thread borrows a connection for its exclusive use, and returns it on drop. A read
+//! never waits for the writer thread, and sees the last commit as of its first step. When the
+//! database file or its schema changes, the pool starts a new generation and stops reusing older
+//! connections.
+//!
+//! Each connection has a `QueryCancellation`, which its progress handler polls. The pool uses it to
+//! abort queries that block a checkpoint, or whose slow clients hold a connection that others need.
+//! The memory of a borrowed connection is charged to the borrowing thread's job in the memory
+//! budget.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,8 +34,8 @@ use crate::settings::{ClusterState, SharedClusterState};
 
 pub use super::reading::Reading;
 
-/// Connections kept open without work; each holds a file handle and some 100 KiB. More are
-/// opened when they are needed, which takes about a quarter of a millisecond.
+/// The maximum number of idle connections. Each holds a file handle and about 100 KiB. More are
+/// opened on demand, which takes about a quarter of a millisecond.
 const IDLE_MAX: usize = 16;
 
 /// Instructions between cancellation checks: about 20 microseconds of work.
@@ -103,7 +109,7 @@ struct ReadersInner {
 #[derive(Default)]
 struct ReaderPool {
     path: PathBuf,
-    /// Set if the file is a node's database, which lacks the pages of its cache.
+    /// For a node's database, the cache of committed pages that are not yet in the file.
     cache: Option<WriteBackCache>,
     /// Incremented when the file or its schema changes. Connections of older generations are not
     /// reused.
@@ -111,7 +117,8 @@ struct ReaderPool {
     replaced_at: Option<Instant>,
     idle: Vec<ReadConnection>,
     in_use: usize,
-    /// Queries that wait for a connection. A notification costs a system call even without one.
+    /// The number of queries that are waiting for a connection. It is tracked because notifying the
+    /// condition variable costs a system call even without waiters.
     waiting: usize,
     cancellations: Vec<Weak<QueryCancellation>>,
 }
@@ -132,7 +139,7 @@ impl Readers {
         Self { shared }
     }
 
-    /// Creates a pool for a file that nobody writes. SQLite then creates nothing beside it.
+    /// Creates a pool for a file that is never written. SQLite then creates no files next to it.
     pub fn of_closed(path: &Path) -> Self {
         Self::new(Path::new(&immutable_uri(path)), 0)
     }
@@ -165,7 +172,8 @@ impl Readers {
             let reads = if compile::is_cacheable(piece) {
                 reader.authorizer.take_event();
                 let reads = reader.connection.with_compiled(piece, |compiled| {
-                    // A kept statement would run without the authorizer's concern.
+                    // Do not cache a statement that triggered an authorizer event, because reusing
+                    // it would skip the authorizer.
                     (reads_only(compiled, piece), reader.authorizer.take_event().is_none())
                 });
                 reads.unwrap_or(false)
@@ -190,7 +198,7 @@ impl Readers {
         cancellations.iter().filter(is_old).inspect(|cancel| cancel.abort()).count()
     }
 
-    /// Aborts the query that its client has stalled longest, because others wait for its memory.
+    /// Aborts the query that its client has stalled longest. Called when others wait for memory.
     pub(crate) fn abort_most_stalled(&self) {
         lock(&self.shared.pool).abort_most_stalled();
     }
@@ -215,7 +223,8 @@ impl Readers {
         drop(old);
     }
 
-    /// When another file has last become the database, if that was since the start.
+    /// When the database was last replaced by another file, if that happened since the node
+    /// started.
     pub(crate) fn replaced_at(&self) -> Option<Instant> {
         lock(&self.shared.pool).replaced_at
     }
@@ -225,12 +234,12 @@ impl Readers {
         self.shared.foreign_keys.store(on, Ordering::Relaxed);
     }
 
-    /// Makes `now` the time that queries see, in Unix milliseconds. Only the first call counts.
+    /// Makes `now` the time that queries see, in Unix milliseconds. Later calls are ignored.
     pub(crate) fn set_clock(&self, now: impl Fn() -> i64 + Send + Sync + 'static) {
         self.shared.clock.get_or_init(|| Arc::new(now));
     }
 
-    /// Makes SQL see the locks of this state. Only the first call counts.
+    /// Sets the cluster state from which SQL reads `quorlite_locks`. Later calls are ignored.
     pub(crate) fn set_cluster_state(&self, state: SharedClusterState) {
         self.shared.cluster_state.get_or_init(|| state);
     }
@@ -239,7 +248,7 @@ impl Readers {
         self.shared.cluster_state.get().map(SharedClusterState::get)
     }
 
-    /// Ends all queries and refuses new ones: for shutdown.
+    /// Aborts all queries and refuses new ones. Called at shutdown.
     pub fn stop(&self) {
         self.shared.stopped.store(true, Ordering::Relaxed);
         let _pool = lock(&self.shared.pool);
@@ -256,7 +265,8 @@ impl Readers {
         self.version()?.find(id)
     }
 
-    /// Heals a page with these bytes, if it is damaged and they have its checksum.
+    /// Repairs a page with these bytes, if it is damaged and they match its checksum. Returns
+    /// whether the bytes were accepted.
     pub(crate) fn offer_page(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
         self.version().is_some_and(|version| version.stored.sums().offer(page, bytes, origin))
     }
@@ -265,17 +275,17 @@ impl Readers {
         self.version().map(|version| version.stored.sums().healer().clone()).unwrap_or_default()
     }
 
-    /// The pages that have failed their checksums and are not healed.
+    /// The pages that have failed their checksums and are not yet repaired.
     pub(crate) fn unhealed(&self) -> Vec<PageId> {
         self.version().map(|version| version.stored.sums().unhealed()).unwrap_or_default()
     }
 
-    /// Whether a page that could not be healed is in the WAL.
+    /// Whether a page that could not be repaired is in the WAL.
     pub(crate) fn has_bad_frame(&self) -> bool {
         self.version().is_some_and(|version| version.stored.sums().has_bad_frame())
     }
 
-    /// Whether the start has found damage, and no checksums that tell in which page.
+    /// Whether startup detected damage, but had no page checksums with which to locate it.
     pub(crate) fn is_unproven(&self) -> bool {
         self.version().is_some_and(|version| version.stored.sums().is_unverified())
     }
@@ -300,6 +310,8 @@ impl Readers {
         (pool.in_use, pool.idle.len())
     }
 
+    /// Borrows a connection, waiting if necessary. `extra` allows that many connections above the
+    /// pool's limit.
     pub(super) fn acquire(&self, beyond: usize) -> Result<PooledReader, ReadError> {
         let shared = &self.shared;
         let mut pool = shared.wait_for_turn(beyond)?;
@@ -426,9 +438,9 @@ impl ReaderPool {
 pub(super) struct PooledReader {
     shared: Arc<ReadersInner>,
     reader: Option<ReadConnection>,
-    /// What this thread's job used without the connection.
+    /// The memory that this thread's job used before it borrowed the connection.
     used_before: u64,
-    /// Whether it counts against the pool's limit.
+    /// Whether the connection counts against the pool's limit.
     is_counted: bool,
 }
 
@@ -443,8 +455,8 @@ impl PooledReader {
         self.reader.as_mut().expect("filled before it is lent")
     }
 
-    /// Takes it out of this job and the pool's limit. The table of sessions limits such
-    /// connections.
+    /// Detaches the connection from this thread's memory job and from the pool's limit, so that a
+    /// session can keep it between requests. The session table limits such connections.
     pub(super) fn detach(&mut self) {
         self.measure();
         self.used_before = u64::MAX;

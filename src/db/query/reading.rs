@@ -1,7 +1,12 @@
-//! Runs a set of queries on a borrowed connection and streams their rows.
+//! Runs a set of queries on a connection borrowed from the reader pool, and streams their rows to
+//! the client.
 //!
-//! When the output buffer is full, the query pauses until the client has read it. That time does
-//! not count towards the query's timeout.
+//! Rows go to a `Receiver`, which encodes and buffers them. When its buffer is full, the query
+//! pauses until the client has read the output. That time does not count towards the query's
+//! timeout.
+//!
+//! An SQL error or a timeout fails only one statement. A `ReadError`, such as a disconnect or a
+//! disk failure, aborts the whole set.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -26,7 +31,8 @@ use crate::{memory, os};
 /// A larger row is sent while it is encoded, because JSON can take six times its size.
 const ROW_BYTES_BUFFERED: usize = 16 << 10;
 
-/// A shorter query cannot have gone deep into the stack.
+/// With a small memory budget, unused stack is released after a query that ran longer than this. A
+/// shorter query cannot have used much stack.
 const DEEP_QUERY: Duration = Duration::from_micros(200);
 
 /// A query that ran longer than this has filled its page cache, which is then released.
@@ -41,7 +47,8 @@ pub(super) struct ReadConnection {
     /// The pool generation in which it was opened.
     pub(super) generation: u64,
     pub(super) foreign_keys: bool,
-    /// The memory that its schema, cache and statements take, as far as jobs were charged for it.
+    /// The memory used by the connection's schema, cache and statements, as far as it was charged
+    /// to the memory budget.
     pub(super) bytes: u64,
 }
 
@@ -121,6 +128,7 @@ impl ReadConnection {
         ran
     }
 
+    /// Returns an executor for this connection, with the default settings for queries.
     pub(super) fn run<'r>(&'r self, counts: &'r Cell<RowCounts>) -> Executor<'r> {
         Executor {
             recorder: None,
@@ -174,7 +182,7 @@ impl ReadConnection {
     pub(super) fn reset(&self) -> bool {
         self.cancel.set_idle();
         self.counters.start(&self.connection, CounterOrigins::default());
-        // A refusal may have left the schema half read.
+        // A refused allocation may have left the schema partly loaded.
         !self.authorizer.session_state.get()
             && memory::shortage().is_none()
             && (self.connection.is_autocommit() || self.run_internal("ROLLBACK").is_ok())

@@ -1,5 +1,9 @@
-//! A read connection that runs a session's steps. In a transaction it outlives the request, and
-//! keeps its snapshot.
+//! A read connection that runs the steps (statements) of a session.
+//!
+//! A session behaves like one SQLite connection, but borrows pooled connections as needed. Within a
+//! transaction it keeps its `SessionReader` between requests, which preserves the read snapshot.
+//! When a step turns out to write, the caller must run it in the draft (the leader's copy-on-write
+//! overlay for writes) instead.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -21,7 +25,8 @@ use crate::db::sql::class::StatementClass;
 /// The memory of a connection before it has read anything.
 const CONNECTION_BYTES: u64 = 64 << 10;
 
-/// Takes a step's rows while it runs. Its result then lacks them.
+/// An optional receiver for a step's rows while it runs. Streamed rows are not included in the
+/// step's result.
 pub(crate) type RowStream<'r> = Option<&'r mut dyn Receiver>;
 
 /// A borrowed read connection.
@@ -52,7 +57,7 @@ impl Readers {
 }
 
 impl SessionReader {
-    /// Runs a step. Returns `None` if it needs the draft.
+    /// Runs a step. Returns `None` if the step writes, and so must run in the draft.
     pub(crate) fn run(
         &mut self,
         step: &SessionStep,
@@ -69,7 +74,7 @@ impl SessionReader {
         }
         let (reader, counts) = (self.pooled.reader(), Cell::default());
         let run = Executor {
-            // A cached BEGIN would get past the authorizer in somebody else's query.
+            // A cached BEGIN would bypass the authorizer in another client's query.
             keep_compiled: !class.is_control(),
             is_exact: true,
             before_each: &|| reader.cancel.start_timeout(time_max),
@@ -111,7 +116,7 @@ impl SessionReader {
         !self.pooled.reader().connection.is_autocommit()
     }
 
-    /// Whether its transaction has read from the database.
+    /// Whether the transaction has read from the database.
     pub(crate) fn has_snapshot(&self) -> bool {
         let state = self.pooled.reader().connection.transaction_state(Some("main"));
         !matches!(state, Ok(rusqlite::TransactionState::None))
@@ -126,12 +131,12 @@ impl SessionReader {
         !self.pooled.reader().cancel.is_wanted()
     }
 
-    /// Continues in a new request.
+    /// Attaches the client of a new request.
     pub(crate) fn resume(&self, gone: &Gone) {
         self.pooled.reader().cancel.set_client(Some(gone));
     }
 
-    /// Prepares for the time between two requests.
+    /// Detaches the client and frees memory, because the connection is idle until the next request.
     pub(crate) fn pause(&mut self) -> Result<(), ReadError> {
         let reader = self.pooled.reader();
         reader.cancel.set_client(None);
@@ -140,7 +145,7 @@ impl SessionReader {
         Ok(())
     }
 
-    /// The memory that it takes between two requests.
+    /// The memory that the connection occupies between two requests.
     pub(crate) fn bytes(&self) -> u64 {
         CONNECTION_BYTES + crate::db::run::raw::schema_bytes(&self.pooled.reader().connection)
     }

@@ -1,9 +1,13 @@
-//! Runs libSQL's `ALTER TABLE ... ALTER COLUMN ... TO ...` by building the table anew.
+//! Implements libSQL's `ALTER TABLE ... ALTER COLUMN ... TO ...`, which SQLite does not have, by
+//! rebuilding the table.
 //!
-//! libSQL only edits the schema. That leaves rows which violate it, and indexes in a wrong order.
-//! Here the rows wait in a temporary table, because a renamed table could not keep a CHECK that
-//! names it. Row ids, indexes, triggers and the AUTOINCREMENT counter stay. A new default
-//! alone is left to `alter_default`.
+//! libSQL only edits the schema, which can leave rows that violate it and indexes in the wrong
+//! order. This module copies the rows to a temporary table, recreates the table and copies them
+//! back, all inside a savepoint. It does not rename the table instead, because a renamed table
+//! could not keep a CHECK constraint that refers to it by name. Row ids, indexes, triggers and the
+//! AUTOINCREMENT counter are preserved.
+//!
+//! If only the default changes, `alter_default` can usually avoid the rebuild.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +33,7 @@ const INDEXES_AND_TRIGGERS: &str = "SELECT sql FROM main.sqlite_schema
 
 const HAS_ROW_IDS: &str = "SELECT NOT wr FROM pragma_table_list(?1) WHERE schema = 'main'";
 
-/// Whether the table has row ids that are none of its columns.
+/// Whether the table has row ids that are not aliased by a column.
 const HAS_OWN_ROW_IDS: &str = "SELECT NOT wr AND (
         NOT EXISTS(SELECT 1 FROM pragma_table_xinfo(?1, 'main') WHERE pk)
         OR EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk'))
@@ -48,7 +52,7 @@ const IS_UNIQUE: &str = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main
     WHERE i.\"unique\" AND (SELECT group_concat(name) FROM pragma_index_info(i.name, 'main')) = ?2
         COLLATE NOCASE)";
 
-/// A foreign key. `to` has `None` where the parent lacks the column.
+/// A foreign key. `to` has `None` where the parent has no such column.
 #[derive(PartialEq)]
 struct KeyColumns {
     child: String,
@@ -57,7 +61,7 @@ struct KeyColumns {
     to: Vec<Option<String>>,
 }
 
-/// The foreign keys that have a column at either end.
+/// The foreign keys that use the altered column, as child or as parent.
 struct AffectedKeys {
     column: String,
     is_unique: bool,
@@ -71,7 +75,8 @@ struct ColumnFlags {
     is_generated: bool,
 }
 
-/// Changes the column, or nothing. Foreign keys must be off. `renew` gives a new time limit.
+/// Changes the column atomically. Foreign keys must be off. `renew` restarts the time limit, and is
+/// called before the savepoint is released or rolled back.
 pub(super) fn run(
     connection: &Connection,
     authorizer: &Authorizer,
@@ -159,7 +164,7 @@ fn rebuild(
         "INSERT OR ABORT INTO {quoted}({into}) SELECT {from} FROM temp.{STAGING} ORDER BY rowid;
          DROP TABLE temp.{STAGING}"
     ))?;
-    // An INTEGER PRIMARY KEY makes up a number for NULL.
+    // An INTEGER PRIMARY KEY replaces NULL with a generated number instead of failing.
     if new[position].is_key && count(connection, &quoted, &new[position])? != values {
         let message = format!("NOT NULL constraint failed: {table}.{}", new[position].name);
         return Err(failure(ffi::SQLITE_CONSTRAINT_NOTNULL, message));
@@ -181,8 +186,9 @@ impl AffectedKeys {
         Ok(Self { column: column.to_owned(), is_unique, orphans })
     }
 
-    /// Fails if the change has broken a key. Orphans from before may stay, unless the new
-    /// definition itself has the key, which `is_restated` says.
+    /// Fails if the change has broken a foreign key. Existing orphans (rows without a parent) are
+    /// tolerated, unless the new column definition itself declares the key, which `is_restated`
+    /// indicates.
     fn check(&self, before: &Self, table: &str, is_restated: bool) -> Result<()> {
         let column = &self.column;
         for (key, count) in &self.orphans {
@@ -208,7 +214,7 @@ impl AffectedKeys {
     }
 }
 
-/// Returns the table's own spelling of its name, and its SQL.
+/// Returns the table's name as the schema spells it, and its SQL.
 fn find_table(connection: &Connection, redefinition: &Redefinition) -> Result<(String, String)> {
     let name = &redefinition.table;
     let has_temporary = "SELECT 1 FROM temp.sqlite_schema WHERE tbl_name = ?1 COLLATE NOCASE";
@@ -255,7 +261,8 @@ fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64
     connection.query_row(sql, [table], |row| row.get(0))
 }
 
-/// Refuses what tools ask for only by mistake, and what would lose the column's values.
+/// Refuses changes that tools request only by mistake, and changes that would lose the column's
+/// values.
 fn check_change(old: &[ColumnFlags], new: &[ColumnFlags], position: usize) -> Result<()> {
     let (name, old_column) = (&old[position].name, &old[position]);
     let new_column = if new.len() == old.len() { new.get(position) } else { None };
@@ -275,8 +282,9 @@ fn check_change(old: &[ColumnFlags], new: &[ColumnFlags], position: usize) -> Re
     Err(refusal(format!("ALTER COLUMN {name} cannot {why}")))
 }
 
-/// Counts the rows without a parent, for each foreign key that has the column at either end.
-/// `PRAGMA foreign_key_check` would fail while drizzle-kit has dropped the unique indexes.
+/// Counts the rows without a parent, for each foreign key that uses the column as child or parent.
+/// `PRAGMA foreign_key_check` is not used, because it fails while the migration tool drizzle-kit
+/// has dropped the unique indexes.
 fn count_orphans(
     connection: &Connection,
     table: &str,
@@ -320,7 +328,7 @@ fn count_orphans(
     keys.into_values().filter(has_column).map(count).collect()
 }
 
-/// The text of a schema row must not bring a second statement.
+/// Executes SQL from a schema row, which must not be able to inject a second statement.
 fn execute_one(connection: &Connection, sql: &str) -> Result<()> {
     compile::one(connection, sql)?.map_or(Ok(()), |mut compiled| compiled.raw_execute().map(drop))
 }

@@ -1,7 +1,10 @@
-//! Gives a column a new default by editing the schema (SQLite: lang_altertable.html, section 7).
+//! The fast path of `alter_column`: changes a column's default by editing the schema, without
+//! rebuilding the table (see section 7 of SQLite's `lang_altertable.html`).
 //!
-//! A row from before `ADD COLUMN` lacks the column, and reads as its default. A new default would
-//! change such a row, so a table that has one must be built anew.
+//! A row that was written before `ADD COLUMN` does not store the column, and reads as the column's
+//! default. A new default would change such a row, so a table that has one must be rebuilt. To find
+//! these rows, the default is temporarily set to an unlikely value, the probe, and the table is
+//! searched for that value.
 
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA;
 use rusqlite::{Connection, OptionalExtension as _, Result};
@@ -11,10 +14,11 @@ use super::compile;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::redefinition::Redefinition;
 
-/// The default that shows which rows lack the column. A row that really holds it causes a rebuild.
+/// The temporary default that reveals rows that do not store the column. A row that really holds
+/// this value only causes a rebuild.
 const PROBE: &str = "x'9c1f6b0e47d2a8539e7b04c6d15f3a82'";
 
-/// `NOT INDEXED` has no effect on a table without row ids.
+/// Finds the primary key index of a WITHOUT ROWID table, on which `NOT INDEXED` has no effect.
 const OWN_INDEX: &str =
     "SELECT i.name FROM pragma_index_list(?1, 'main') i, pragma_table_list(?1) t
     WHERE i.origin = 'pk' AND t.schema = 'main' AND t.wr";
@@ -28,7 +32,8 @@ pub(super) struct TableRow<'a> {
 }
 
 impl TableRow<'_> {
-    /// Returns false if the table must be built anew. After an error, the caller rolls back.
+    /// Changes the default in place, or returns false if the table must be rebuilt. After an error,
+    /// the caller rolls back.
     pub(super) fn change_default(&self, change: &Redefinition, position: usize) -> Result<bool> {
         let Some(probing) = change.with_only_default(self.sql, position, PROBE) else {
             return Ok(false);
@@ -42,7 +47,8 @@ impl TableRow<'_> {
         self.store(if is_complete { &new } else { self.sql }).map(|()| is_complete)
     }
 
-    /// Loading the schema checks less than creating a table does.
+    /// Whether SQLite accepts the table definition. It is compiled as a CREATE, because loading the
+    /// schema checks less than creating a table does.
     fn is_valid(&self, sql: &str) -> bool {
         let temporary = sql.strip_prefix("CREATE ").map(|rest| format!("CREATE TEMP {rest}"));
         temporary.is_some_and(|sql| compile::one(self.connection, &sql).is_ok())
@@ -57,7 +63,8 @@ impl TableRow<'_> {
         self.connection.prepare(&sql)?.exists([])
     }
 
-    /// A new version makes every connection load the schema again, this one too.
+    /// Stores the table's SQL and increments the schema version, which makes every connection,
+    /// including this one, reload the schema.
     fn store(&self, sql: &str) -> Result<()> {
         const UPDATE: &str =
             "UPDATE main.sqlite_schema SET sql = ?2 WHERE type = 'table' AND name = ?1";

@@ -1,8 +1,12 @@
-//! The SQLite authorizer, which decides what user SQL may do.
+//! The SQLite authorizer, which decides what user SQL may do and records its side effects.
 //!
-//! SQLite consults it for every action while compiling, including in triggers and views. A write
-//! must leave no unreplicated state on the connection, and no SQL may access other files. This
-//! module must never inspect SQL text. Parsing is left to SQLite.
+//! SQLite consults the authorizer for every action while compiling, including in triggers and
+//! views. Two rules are enforced: no SQL may access other files, and a write must leave no
+//! unreplicated state on the shared connection. Temporary tables and some pragmas are allowed, but
+//! set a flag so that the connection is replaced when the request ends.
+//!
+//! The callback cannot run SQL, so it only sets flags and records a `CompileEvent`, which the
+//! executor then acts on. This module must never inspect SQL text. Parsing is left to SQLite.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
@@ -26,7 +30,7 @@ use crate::util::sql_cause::SqlCause;
 /// The rules under which a connection runs SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::db) enum Dialect {
-    /// Those of plain SQLite.
+    /// The rules of plain SQLite.
     #[default]
     Plain,
     /// The [`rules`] of release 0.1.0, for log entries that hold SQL.
@@ -42,31 +46,33 @@ pub(in crate::db) enum ConnectionMode {
     Read,
 }
 
-/// Functions that load code or hand out pointers.
+/// Functions that load code or expose pointers.
 const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
 
-/// Functions that write, although SQLite calls their query read-only.
+/// Functions that write, although SQLite reports a query that calls them as read-only.
 const WRITING: &[&str] = &["optimize", "pragma_optimize"];
 
 /// The pragmas that check the database, and their table-valued functions.
 const CHECKS: &[&str] =
     &["integrity_check", "quick_check", "pragma_integrity_check", "pragma_quick_check"];
 
-/// The pragmas that a session keeps take a number or a short word.
+/// The length limit for a recorded pragma value. The pragmas that a session preserves accept a
+/// number or a short word.
 const PRAGMA_VALUE_MAX: usize = 20;
 
-/// Something about a compiled statement that must be dealt with before it runs.
+/// A property of a compiled statement that the executor must handle before running it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::db) enum CompileEvent {
-    /// It changes this shadow table, or a virtual table that it connected has prepared to.
+    /// The statement changes this shadow table, or it connected a virtual table whose internal
+    /// statements do.
     Shadow(String),
-    /// It checks the database.
+    /// The statement checks the integrity of the database.
     Check,
-    /// It sets `page_size` or `auto_vacuum`.
+    /// The statement sets `page_size` or `auto_vacuum`.
     Layout,
 }
 
-/// A switch that a connection's thread shares with its callbacks.
+/// A flag that a connection's thread shares with its callbacks.
 #[derive(Default)]
 pub(in crate::db) struct SharedFlag(AtomicBool);
 
@@ -83,7 +89,7 @@ impl SharedFlag {
         self.0.fetch_or(is_on, Ordering::Relaxed);
     }
 
-    /// Whether it was on. It is off afterwards.
+    /// Clears the flag, and returns whether it was set.
     pub(in crate::db) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
@@ -95,29 +101,32 @@ pub(in crate::db) struct Authorizer {
     /// Whether everything is allowed, for the server's own statements.
     pub(in crate::db) trusted: SharedFlag,
     dialect: Dialect,
-    /// Whether the request uses `transaction`, which only the server may end.
+    /// Whether the request has the `transaction` option, so that only the server may end the
+    /// transaction.
     pub(in crate::db) in_request_transaction: SharedFlag,
     running: SharedFlag,
-    /// Whether a statement has got past compiling and binding.
+    /// Whether a statement has been compiled and bound, and has started to run.
     pub(super) has_run: SharedFlag,
     schema: Mutex<SchemaSummary>,
-    /// Whether the request may have changed the schema.
-    /// A rollback can change it back at any time, so this holds until the request ends.
+    /// Whether the request may have changed the schema. A rollback can change it back at any time,
+    /// so the flag stays set until the request ends.
     pub(in crate::db) schema_changed: SharedFlag,
     /// Whether the query planner's statistics may have changed.
     pub(in crate::db) analyzed: SharedFlag,
+    /// Whether SQLite could not parse a schema object that a statement had just written.
     pub(super) unparsed: SharedFlag,
-    /// Whether the names in the schema were found exact. They stay so, because SQLite writes the
-    /// rest.
+    /// Whether `inexact_name` has found no problem in the schema. The result stays valid, because
+    /// SQLite itself writes all later schema rows.
     has_exact_names: SharedFlag,
     event: Mutex<Option<CompileEvent>>,
-    /// The values of the [`PragmaPolicy::Layout`] pragmas that wait for a VACUUM.
+    /// The values of the [`PragmaPolicy::Layout`] pragmas, which take effect at the next VACUUM.
     layout: Mutex<BTreeMap<&'static str, String>>,
     /// Whether the connection has a temporary object or setting that must not outlive the request.
-    /// It is then replaced when the request ends.
+    /// The connection is then replaced when the request ends.
     pub(in crate::db) session_state: SharedFlag,
-    /// Whether such an object or setting is newer than the last statement that could have used it.
-    /// SQLite recompiles cached statements after either, so the authorizer sees each later write.
+    /// Whether such an object or setting was created after the last statement that could have used
+    /// it. SQLite recompiles cached statements after either, so the authorizer sees each later
+    /// write.
     pub(in crate::db) has_unused_state: SharedFlag,
     /// Whether foreign keys may have been deferred.
     pub(in crate::db) deferred: SharedFlag,
@@ -125,11 +134,12 @@ pub(in crate::db) struct Authorizer {
     pub(in crate::db) pragma_affects_writes: SharedFlag,
     /// Whether a query has set a pragma that only a write can set.
     pub(in crate::db) pragma_ignored: SharedFlag,
-    /// Whether the stored table of locks is outdated. No statement may read it then.
+    /// Whether the database has an outdated table `quorlite_locks` (see `db::locks`), which no
+    /// statement may read.
     pub(in crate::db) outdated_locks: SharedFlag,
     /// Whether a read connection may begin and end transactions.
     pub(in crate::db) allows_transactions: SharedFlag,
-    /// The pragmas that a session keeps, as they were set since the last call of `take_pragmas`.
+    /// The pragmas to preserve in a session, with the values set since the last `take_pragmas`.
     pragmas: Mutex<Vec<(String, String)>>,
     denial: Mutex<Option<AuthorizerDenial>>,
     /// The extended result code of the last error.
@@ -174,14 +184,14 @@ impl Authorizer {
         self.code.load(Ordering::Relaxed)
     }
 
-    /// Whether the last error was a lack of time, disk space or memory.
+    /// Whether the last error was caused by a limit on time, disk space or memory.
     pub(super) fn has_met_limit(&self) -> bool {
         use rusqlite::ffi::{SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_NOMEM};
         let code = self.code.load(Ordering::Relaxed) & 0xff;
         matches!(code, SQLITE_INTERRUPT | SQLITE_FULL | SQLITE_NOMEM)
     }
 
-    /// The cause of the last error, which has this message.
+    /// Classifies the last error, whose text is `message`.
     pub(in crate::db) fn cause(&self, message: &str) -> Option<SqlCause> {
         SqlCause::of(Some(codes::name(self.code.load(Ordering::Relaxed))), message)
     }
@@ -194,8 +204,8 @@ impl Authorizer {
         std::mem::take(&mut lock(&self.pragmas))
     }
 
-    /// Sets whether a statement is running rather than compiling. This tells VACUUM's internal
-    /// ATTACH, authorized at run time, from a user's, authorized at compile time.
+    /// Sets whether a statement is running rather than compiling. This distinguishes VACUUM's
+    /// internal ATTACH, authorized at run time, from a user's, authorized at compile time.
     pub(super) fn run(&self, running: bool) {
         self.running.set(running);
         self.has_run.set(true);
@@ -206,7 +216,8 @@ impl Authorizer {
         lock(&self.denial).take()
     }
 
-    /// Reads the schema if it has changed. Cached statements were judged by the old one.
+    /// Reloads the schema summary if the schema has changed. Cached statements are then discarded,
+    /// because they were authorized against the old schema.
     pub(in crate::db) fn refresh_schema(&self, connection: &CachingConnection) -> Result<()> {
         self.as_trusted(|| {
             let version = Some(schema::version(connection)?);
@@ -218,13 +229,14 @@ impl Authorizer {
         })
     }
 
-    /// Makes SQLite load the schema and connect the virtual tables anew, as a new connection does.
+    /// Makes SQLite reload the schema and reconnect the virtual tables, as a new connection does.
     pub(in crate::db) fn forget_schema(&self, connection: &CachingConnection) -> Result<()> {
         connection.forget_compiled();
         self.as_trusted(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
     }
 
-    /// Describes a row of the schema that DROP or ALTER would miss, if there is one.
+    /// Returns an error message if the schema has a row whose stored name is inexact, so that DROP
+    /// or ALTER would miss it.
     pub(super) fn inexact_name(&self, connection: &Connection) -> Option<String> {
         if self.is_legacy() || self.has_exact_names.get() {
             return None;
@@ -247,17 +259,18 @@ impl Authorizer {
         self.session_state.get() || self.schema_changed.get() || self.analyzed.get()
     }
 
-    /// Returns what was noticed since the last call.
+    /// Returns and clears the event recorded since the last call.
     pub(in crate::db) fn take_event(&self) -> Option<CompileEvent> {
         lock(&self.event).take()
     }
 
-    /// Returns the pragmas and values that wait for a VACUUM.
+    /// Returns the pragmas and values that take effect at the next VACUUM.
     pub(super) fn layout(&self) -> BTreeMap<&'static str, String> {
         lock(&self.layout).clone()
     }
 
-    /// Takes over the layout from the authorizer of a connection that is being replaced.
+    /// Copies the pending layout pragmas from the authorizer of a connection that is being
+    /// replaced.
     pub(in crate::db) fn inherit(&self, old: &Self) {
         *lock(&self.layout) = old.layout();
     }
@@ -311,7 +324,7 @@ impl Authorizer {
         }
     }
 
-    /// Records the actions that have consequences.
+    /// Sets the flags and the event for an action. Fails if a trigger would modify a shadow table.
     fn record_action(&self, context: &AuthContext<'_>) -> Result<(), AuthorizerDenial> {
         use AuthAction as A;
         let changes_schema = matches!(
@@ -344,7 +357,8 @@ impl Authorizer {
         if changed.starts_with("sqlite_stat") {
             self.analyzed.set(true);
         } else if lock(&self.schema).has_shadow(changed) {
-            // A trigger can be compiled while a statement runs, when an event comes too late.
+            // A trigger can be compiled while a statement runs, which is too late to handle an
+            // event.
             if context.accessor.is_some() && !self.is_legacy() {
                 return Err(AuthorizerDenial::ShadowInTrigger);
             }
@@ -488,7 +502,7 @@ impl Authorizer {
     }
 }
 
-/// Whether this module gives access to the raw pages, with which SQL could corrupt the file.
+/// Whether this virtual table module exposes raw pages, with which SQL could corrupt the file.
 pub(in crate::db) fn shows_pages(module: &str) -> bool {
     module.eq_ignore_ascii_case("sqlite_dbpage")
 }

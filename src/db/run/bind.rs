@@ -1,11 +1,16 @@
 //! Binds a request's values to the parameters of its statements.
+//!
+//! There are two sets of rules. `bind` follows rqlite, where the statements of one text consume
+//! positional values in order and extra values are ignored. `bind_exactly` follows libSQL, where
+//! values and parameters must match one to one.
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Error, Statement};
 
 use crate::command::{Parameters, Value};
 
-/// Values up to this size stay in a kept statement. The statement itself is larger.
+/// Bound values up to this total size stay in a cached statement, because the statement itself is
+/// larger.
 const KEPT_BYTES_MAX: usize = 1024;
 
 /// The parameters of one SQL text. Its statements consume positional values in order. Named values
@@ -15,6 +20,7 @@ pub(crate) struct Bindings<'a> {
     parameters: &'a Parameters,
     /// The positions of the named values, sorted by name, because a statement may have 250,000.
     by_name: Vec<usize>,
+    /// The number of positional values that earlier statements have consumed.
     taken: usize,
 }
 
@@ -97,7 +103,7 @@ impl<'a> Bindings<'a> {
         Ok(())
     }
 
-    /// Frees SQLite's copies of large values in a statement that is kept.
+    /// Frees SQLite's copies of large values in a statement that stays cached.
     pub(super) fn release(&self, compiled: &mut Statement<'_>) {
         let (names, values) = self.parameters.parts();
         let all = names.iter().map(|(_, value)| value).chain(values);
@@ -135,7 +141,7 @@ impl<'a> Bindings<'a> {
 }
 
 impl Parameters {
-    /// The values with names, and those without.
+    /// Returns the named values and the positional values.
     pub(super) fn parts(&self) -> (&[(String, Value)], &[Value]) {
         match self {
             Self::Positional(values) => (&[], values),
@@ -146,7 +152,7 @@ impl Parameters {
 }
 
 impl Value {
-    /// The bytes of a text or a blob.
+    /// The length of a text or a blob, and 0 for other types.
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),

@@ -1,7 +1,9 @@
-//! Sorts SQLite's result codes (SQLite: rescode.html) into statement errors and local faults.
+//! Classifies SQLite's result codes (SQLite: rescode.html) as statement errors or local faults.
 //!
-//! Statement errors are returned as results. Local faults are never recorded as results. An
-//! unlisted extended code is treated like its primary code, which is its lowest byte.
+//! A statement error, such as a constraint violation, would occur on any node and is returned as
+//! the statement's result. A local fault, such as a disk error, concerns only this node and is
+//! never recorded as a result. An unlisted extended code is treated like its primary code, which is
+//! its lowest byte.
 
 use std::ffi::c_int;
 
@@ -11,7 +13,7 @@ use rusqlite::ffi;
 
 use super::fault::FaultKind;
 
-/// Whether a result code is the statement's fault or the node's.
+/// Whether an error is caused by the statement or by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ErrorScope {
     /// The statement has failed, as it would on any node.
@@ -27,14 +29,14 @@ const CODES: &[(c_int, ErrorScope)] = &[
     (ffi::SQLITE_INTERNAL, Local(Unavailable)),
     // The requested file access was denied.
     (ffi::SQLITE_PERM, Local(Unavailable)),
-    // A statement was under way when its transaction was rolled back.
+    // A statement was running when its transaction was rolled back.
     (ffi::SQLITE_ABORT, Statement),
-    // Another program has locked the file: a node has one connection that writes.
+    // Another program has locked the file, because a node has only one writing connection.
     (ffi::SQLITE_BUSY, Local(Unavailable)),
     // A statement blocks itself, for example by deleting from an R-Tree that it reads. Without a
     // shared cache, other connections cannot cause this.
     (ffi::SQLITE_LOCKED, Statement),
-    // A value that is too long for any node is TOOBIG.
+    // A value that is too long for every node causes TOOBIG instead.
     (ffi::SQLITE_NOMEM, Local(OutOfMemory)),
     // A read-only file system or another program's journal. Readers handle this code earlier.
     (ffi::SQLITE_READONLY, Local(Unavailable)),
@@ -51,7 +53,7 @@ const CODES: &[(c_int, ErrorScope)] = &[
     (ffi::SQLITE_CORRUPT_SEQUENCE, Statement),
     // An unknown operation.
     (ffi::SQLITE_NOTFOUND, Statement),
-    // A full disk or exhausted row ids: see `fault`.
+    // A full disk or exhausted row ids. The module `fault` distinguishes the two.
     (ffi::SQLITE_FULL, Local(DiskFull)),
     // The database, or a file for sorting. ATTACH is not available.
     (ffi::SQLITE_CANTOPEN, Local(Unavailable)),
@@ -178,7 +180,8 @@ mod tests {
         (ffi::SQLITE_AUTH, "ATTACH 'x' AS x"),
     ];
 
-    /// Codes no SQL causes: the server binds only existing parameters and runs statements singly.
+    /// Codes that no SQL can cause, because the server binds only existing parameters and runs one
+    /// statement at a time.
     const NOT_CAUSED: &[c_int] = &[
         ffi::SQLITE_ABORT,
         ffi::SQLITE_CORRUPT_SEQUENCE,

@@ -1,4 +1,4 @@
-//! The names and declared types of a statement's columns.
+//! Reads the names and declared types of a statement's result columns, for the response.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -27,8 +27,9 @@ impl Executor<'_> {
     }
 }
 
-/// Passes on the name and the declared type of each column. A loaded file may declare a type that
-/// is not UTF-8, on which `rusqlite` panics.
+/// Calls `visit` with the name and the declared type of each column. An uploaded database may
+/// declare a type that is not UTF-8, on which `rusqlite` panics, so the remaining columns are then
+/// read lossily.
 fn each_column(compiled: &rusqlite::Statement<'_>, mut take: impl FnMut(&str, &str)) {
     let mut taken = 0;
     let read = catch_unwind(AssertUnwindSafe(|| {

@@ -1,8 +1,9 @@
-//! Compiles user SQL without unbounded recursion.
+//! Compiles user SQL without unbounded recursion, and decides which statements may be cached.
 //!
 //! `rusqlite`'s `prepare` detects extra statements recursively, with one stack frame for each.
-//! About ten thousand statements would overflow the stack, and again on every replay of the entry.
-//! Never pass it a text that can hold more than two statements.
+//! About ten thousand statements would overflow the stack, and would do so again on every replay of
+//! a log entry that holds them. Never pass `prepare` a text that can hold more than two statements;
+//! use `one` instead.
 
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Error, Result, Statement};
@@ -17,9 +18,12 @@ const CACHED_BYTES_MAX: usize = 16 * 1024;
 
 /// Whether `sql` may be cached: it is short and has semicolons only at its end.
 ///
-/// An EXPLAIN may not. It never runs the instruction that detects a new schema, and it would print
-/// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled,
-/// or an ALTER, which SQLite may not know.
+/// Three kinds of statement are never cached:
+///
+/// * EXPLAIN never runs the instruction that detects a new schema, so it would print tables of the
+///   old schema, which SQLite has freed.
+/// * A PRAGMA takes effect while it is compiled.
+/// * An ALTER may use libSQL's syntax, which SQLite cannot compile.
 pub(in crate::db) fn is_cacheable(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
     is_short(sql)

@@ -1,7 +1,14 @@
-//! Opens read and write connections.
+//! Opens and configures the engine's SQLite connections.
+//!
+//! | function | purpose |
+//! |---|---|
+//! | `open_reader` | runs queries |
+//! | `open_draft` | runs writes in the draft, the leader's copy-on-write overlay of the database |
+//! | `open_base` | writes replicated pages to the real database file |
+//! | `open_writer`, `open_in_memory` | run writes on a standalone file or in memory |
 //!
 //! Connections are configured once, before any user SQL runs. A setting differs from SQLite's
-//! default only for a reason that the manual's page on SQLite gives.
+//! default only for a reason that is documented in the manual's page on SQLite.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,7 +35,8 @@ use crate::db::sql::splitter::DUMPED_BYTES_MAX;
 use crate::db::write::draft;
 use crate::memory;
 
-/// How long to wait for a lock held by an external tool. Longer than it needs to copy a page.
+/// How long to wait for a lock held by an external tool. This is longer than such a tool needs to
+/// copy a page.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of a string, blob or row. SQLite allows 1 GB and may hold several copies. A small
@@ -56,7 +64,7 @@ const LIMITS: &[(Limit, i32)] = &[
 /// The default of `PRAGMA recursive_triggers` in this process.
 static RECURSIVE_TRIGGERS: AtomicBool = AtomicBool::new(false);
 
-/// Page cache of the write connection in KiB: one large transaction spills beyond it.
+/// Page cache of the write connection in KiB. A larger transaction spills pages out of the cache.
 pub(in crate::db) const WRITER_CACHE_KIB: u32 = 4_096;
 
 /// Page cache of the write connection in KiB while it runs a group of small requests. These rarely
@@ -67,10 +75,11 @@ const GROUP_CACHE_KIB: u16 = 1_000;
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;
 
-/// Page cache in KiB while a dump builds an index. Less would not make the sorts shorter.
+/// Page cache in KiB while a dump builds an index. A smaller cache would not shorten the sorted
+/// runs (see `SORT_BYTES_MIN`).
 const SORTER_CACHE_KIB: u32 = 1_000;
 
-/// The least page cache in KiB. It holds the upper levels of a few tables.
+/// The minimum page cache in KiB. It holds the upper b-tree levels of a few tables.
 const CACHE_KIB_MIN: u32 = 128;
 
 /// SQLite sorts 250 pages in memory, however small its cache is.
@@ -148,8 +157,8 @@ impl WriteConnection {
         raw::limit_cache(&self.connection, shrinks.then_some(GROUP_CACHE_KIB));
     }
 
-    /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and
-    /// builds an index a third faster if that fits the processor's cache.
+    /// Runs `work` with a small cache. SQLite sorts in runs the size of its cache, and builds an
+    /// index a third faster if a run fits into the processor's cache.
     pub(in crate::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
         let set = |kib| {
             self.meter.start(0);
@@ -158,14 +167,15 @@ impl WriteConnection {
         };
         set(SORTER_CACHE_KIB)?;
         let result = work();
-        // If `work` has failed, this may fail too, and must not hide why.
+        // If `work` has failed, this may fail too, and must not hide the original error.
         set(WRITER_CACHE_KIB).ok();
         Ok(result)
     }
 }
 
 impl Drop for WriteConnection {
-    /// Closing rolls an open transaction back, and SQLite frees the hook's closure before that.
+    /// Removes the rollback hook first. Closing rolls back an open transaction, and would call the
+    /// hook after its closure has been freed.
     fn drop(&mut self) {
         self.connection.exclusively().rollback_hook(None::<fn()>).ok();
     }
@@ -192,8 +202,9 @@ pub(in crate::db) fn without_foreign_keys<T>(
     connection.set_db_config(config, was_on).map(|_| result)
 }
 
-/// Whether a statement runs actions of foreign keys, such as a cascade. SQLite compiles each into a
-/// subprogram, as it does a trigger.
+/// Whether a statement runs foreign key actions, such as a cascade. SQLite compiles each action
+/// into a subprogram, as it does a trigger, so this compares the number of subprograms with foreign
+/// keys on and off.
 pub(in crate::db) fn has_key_actions(connection: &Connection, sql: &str) -> Result<bool> {
     let subprograms = || -> Result<usize> {
         let mut explained = connection.prepare(&format!("EXPLAIN {sql}"))?;
@@ -203,7 +214,8 @@ pub(in crate::db) fn has_key_actions(connection: &Connection, sql: &str) -> Resu
     Ok(subprograms()? > without_foreign_keys(connection, subprograms)??)
 }
 
-/// The largest value or row that SQL may write. The budget has space to read it again.
+/// The largest value or row that SQL may write, chosen so that it can be read again within the
+/// memory budget.
 pub(crate) fn written_bytes_max() -> i32 {
     let covered = i32::try_from(memory::shares().value_bytes_max());
     covered.map_or(VALUE_BYTES_MAX, |covered| covered.min(VALUE_BYTES_MAX))
@@ -366,7 +378,8 @@ pub(in crate::db) fn open_reader(
         None => Connection::open_with_flags(path, flags)?,
     };
     prepare(&connection, Dialect::Plain)?;
-    // Each page has passed its checksum. SQLite would go through its cells at each use of it.
+    // A node's pages are verified by checksum, so skip SQLite's check of all cells at each use of a
+    // page.
     connection.pragma_update(None, "cell_size_check", cache.is_none())?;
     connection.execute_batch(&format!(
         "PRAGMA query_only=ON; PRAGMA synchronous=OFF; PRAGMA cache_size=-{}",
@@ -409,7 +422,7 @@ fn prepare(connection: &Connection, dialect: Dialect) -> Result<()> {
     }
     connection.pragma_update(None, "recursive_triggers", has_recursive_triggers())?;
     let encoding: String = connection.pragma_query_value(None, "encoding", |row| row.get(0))?;
-    // The replacements read a blob as UTF-8, and SQLite reads it in the database's encoding.
+    // The replacement functions read a blob as UTF-8, whereas SQLite uses the database's encoding.
     if encoding == "UTF-8" {
         search::install(connection, bytes_max, false)?;
     }

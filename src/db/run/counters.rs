@@ -1,13 +1,15 @@
-//! `last_insert_rowid()`, `changes()` and `total_changes()` for clients that share a connection.
+//! Implements `last_insert_rowid()`, `changes()` and `total_changes()` for clients that share a
+//! connection.
 //!
-//! Each request or session counts as if it had a connection of its own. But many clients lose that
-//! connection between two statements, so the first two functions may be asked for a value that an
-//! earlier request has set. Returning 0 then stores a wrong foreign key, or skips an UPDATE.
+//! Each request or session counts as if it had a connection of its own. However, many clients send
+//! related statements in separate requests, so a statement may call one of the first two functions
+//! for a value that an earlier request has set. Returning 0 would then store a wrong foreign key,
+//! or skip an UPDATE.
 //!
-//! Such a call is observed where it happens. While a statement runs, each counter that the client
-//! has not set holds a placeholder, which SQLite overwrites when it inserts or counts a row. If our
-//! replacement of the function finds the placeholder, the [`CounterOrigin`] decides the result. This
-//! also covers calls in triggers, views and default values. No placeholder outlives its statement.
+//! Such a call is detected at run time. While a statement runs, each counter that the client has
+//! not set holds a placeholder, which SQLite overwrites when it inserts or counts a row. If the
+//! replacement function finds the placeholder, the [`CounterOrigin`] decides the result. This also
+//! covers calls in triggers, views and default values. No placeholder outlives its statement.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,7 +25,8 @@ use crate::db::sql::lexer::non_blank;
 use crate::db::sql::scan;
 use crate::os::lock;
 
-/// No count is negative, and an application is very unlikely to choose this row id.
+/// The value of a counter that is not set. No count is negative, and an application is very
+/// unlikely to choose this row id.
 const PLACEHOLDER: i64 = -0x5175_6f72_6c69_7465;
 
 /// A value that SQLite keeps on a connection from one statement to the next.
@@ -38,14 +41,14 @@ const COUNTERS: [Counter; 2] = [Counter::RowId, Counter::Changes];
 /// Where the value of a counter comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CounterOrigin {
-    /// The value on the connection is the client's.
+    /// The client has set the value that is on the connection.
     #[default]
     Own,
-    /// It is 0, as on a new connection. A statement that asks for it gets a warning.
+    /// The value is 0, as on a new connection. A statement that reads it gets a warning.
     Unset,
-    /// An earlier request has left this value. Writes get it, and reads get 0, as in rqlite.
+    /// An earlier request has left this value. Writes see it, and queries see 0, as in rqlite.
     Earlier(i64),
-    /// An earlier request may have set it, but the value is lost. A write that asks for it fails.
+    /// An earlier request may have set the value, but it is lost. A write that reads it fails.
     Unknown,
 }
 
@@ -67,15 +70,15 @@ pub(in crate::db) struct ChangeCounters {
 #[derive(Default)]
 struct Observed {
     origins: CounterOrigins,
-    /// What each function returns instead of the placeholder. With `None` it fails.
+    /// What each function returns instead of the placeholder. `None` makes the call fail.
     substitutes: CounterValues,
-    /// Whether the running statement has asked for the substitute.
+    /// Whether the running statement has read the substitute.
     was_read: [bool; 2],
     has_refused: bool,
     warnings: StateWarnings,
 }
 
-/// A session's total before its running statement.
+/// A session's `total_changes()` before its running statement.
 #[derive(Clone, Copy)]
 pub(super) struct SessionTotals {
     pub(super) total_changes: u64,
@@ -114,8 +117,9 @@ impl Counter {
         }
     }
 
-    /// Whether an observed call is the statement's own, and can affect what it stores. A trigger
-    /// that logs `changes()` must not make every write to its table fail.
+    /// Whether the statement's own text calls the function before any RETURNING, so that the call
+    /// can affect what is stored. Indirect calls do not count, because a trigger that logs
+    /// `changes()` must not make every write to its table fail.
     fn is_requested_by(self, sql: &str) -> bool {
         if !scan::contains(sql, self.function()) {
             return false;
@@ -203,7 +207,7 @@ impl ChangeCounters {
         std::mem::take(&mut lock(&self.observed).warnings)
     }
 
-    /// Whether a statement has failed for an unknown counter since the origins were set.
+    /// Whether a statement has failed because of an unknown counter since the origins were set.
     pub(super) fn has_refused(&self) -> bool {
         lock(&self.observed).has_refused
     }
@@ -212,7 +216,7 @@ impl ChangeCounters {
         *lock(&self.session_totals) = session_totals;
     }
 
-    /// The rows that the request has changed, with those of triggers and cascades.
+    /// The number of rows that the request has changed, including through triggers and cascades.
     pub(in crate::db) fn total(&self, connection: &Connection) -> u64 {
         connection.total_changes().saturating_sub(self.total_before.load(Ordering::Relaxed))
     }
@@ -254,7 +258,8 @@ impl Drop for CounterWatch<'_> {
             if *origin == CounterOrigin::Own {
                 continue;
             }
-            // The failure has set `changes()` to 0. A retry must not take that for the lost value.
+            // The failure has set `changes()` to 0. Keep the origin, so that a retry does not
+            // mistake that 0 for the lost value.
             if is_refused {
                 counter.set(self.connection, 0);
                 continue;
@@ -264,7 +269,7 @@ impl Drop for CounterWatch<'_> {
                 _ if !was_read => {}
                 CounterOrigin::Earlier(value) if self.is_write => {
                     warnings.add(StateWarning::EarlierCounter);
-                    // Later statements of the request get the value that this one has asked for.
+                    // Later statements of the request get the value that this statement has read.
                     adopted = counter.is_requested_by(self.sql).then_some(value);
                 }
                 CounterOrigin::Unset if !counter.is_requested_by(self.sql) => {}

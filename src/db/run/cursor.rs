@@ -1,4 +1,8 @@
-//! Steps a bound statement to its end, passes its rows to a sink and counts its changes.
+//! The inner loop of the executor: steps a bound statement to its end, passes its rows to a
+//! `RowSink` and records its row counts.
+//!
+//! A write always runs to its end, even if its rows are not wanted or the sink refuses them. A read
+//! stops as soon as no more rows are needed.
 
 use rusqlite::{Error, ffi};
 
@@ -62,7 +66,8 @@ impl Executor<'_> {
         drop(cursor);
         drop(watch);
         if !counts && !reads && self.authorizer.is_legacy() {
-            // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
+            // In entries of log format 1, the internal inserts of VACUUM and ANALYZE must not
+            // change `last_insert_rowid()`.
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }
         if counts {
@@ -93,7 +98,8 @@ impl Executor<'_> {
         } else if self.connection.is_autocommit() {
             "the change was made"
         } else if self.is_enclosed {
-            // Rerun the request alone, so the error can say if the change was made.
+            // Rerun the request in its own transaction, so that the error can report whether the
+            // change was made.
             return ExecError::TransactionLost(None);
         } else {
             "return fewer columns, or change less at a time"
@@ -119,8 +125,8 @@ impl Executor<'_> {
     }
 }
 
-/// Whether SQLite could not parse an element of the schema. `CREATE TABLE IF NOT EXISTS if(a)`
-/// writes such an element, and SQLite takes it back.
+/// Whether SQLite could not parse a schema object. `CREATE TABLE IF NOT EXISTS if(a)` writes such
+/// an object, and SQLite then rolls it back.
 fn is_unparsed(error: &Error) -> bool {
     fault::message(error).starts_with("malformed database schema")
 }

@@ -1,11 +1,14 @@
-//! `PRAGMA data_version` and `pragma_data_version`, as a function of the data that is read.
+//! Replaces `PRAGMA data_version` and `pragma_data_version` with a value that depends only on the
+//! data.
 //!
 //! SQLite counts the commits that one connection has noticed. A client's queries run on many
-//! connections, so it could get the same number before and after a change. Here the value is the
-//! index of the last log entry that changed the data. A reader records it when it takes its
-//! snapshot (`cache/file`), and the draft when a request begins (`Draft::data_version`).
+//! connections, so the client could get the same number before and after a change. Here the value
+//! is the index of the last log entry that changed the data. A reader records it when it takes its
+//! snapshot (in `cache::file`). The draft, in which the leader runs writes, records it when a
+//! request begins (`Draft::data_version`).
 //!
-//! Only the results of user SQL are replaced. FTS5 runs the pragma too, and keeps SQLite's value.
+//! Only the results of user SQL are replaced. FTS5 also runs the pragma, and still gets SQLite's
+//! value.
 
 #![allow(unsafe_code, reason = "rusqlite's traits demand that SQLite's struct comes first")]
 
@@ -38,7 +41,8 @@ impl DataVersion {
         self.was_read.store(false, Ordering::Relaxed);
     }
 
-    /// Call it only while the statement runs, because a reader has no snapshot before that.
+    /// Returns the value. Call this only while the statement runs, because a reader has no snapshot
+    /// before that.
     pub(super) fn read(&self) -> i64 {
         self.was_read.store(true, Ordering::Relaxed);
         self.value.load(Ordering::Relaxed)
@@ -50,7 +54,7 @@ impl DataVersion {
     }
 }
 
-/// Whether SQLite has compiled `PRAGMA data_version`. It names the column after the pragma.
+/// Whether the statement is `PRAGMA data_version`. SQLite names the result column after the pragma.
 pub(super) fn is_pragma(compiled: &Statement<'_>, class: StatementClass) -> bool {
     class == StatementClass::Pragma && compiled.column_name(0) == Ok("data_version")
 }

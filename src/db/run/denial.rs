@@ -1,4 +1,5 @@
-//! Why the authorizer refuses a statement, and what the client is told.
+//! The reasons for which the authorizer refuses a statement, with the error messages that the
+//! client receives.
 
 use crate::db::legacy::rules;
 use crate::util::sql_cause::WRITE_IN_QUERY;

@@ -1,10 +1,13 @@
-//! Tracks what becomes of each statement of a request while it runs.
+//! Tracks the outcome of each statement of a write request while it runs: committed, rolled back,
+//! failed or without effect.
 //!
 //! The result has two uses. It becomes the request's record in the log entry (`command::record`),
-//! and `write/redact` keeps the values of statements without a lasting effect out of that entry.
+//! which `history` and `revert` read. And `write::redact` uses it to omit from that entry the
+//! values of statements that had no lasting effect. Transactions and savepoints are tracked,
+//! because a later rollback changes the outcome of earlier statements.
 //!
-//! A text is one element of a request, and may hold several statements. Every write passes through
-//! here, so the path of a statement that changes rows does not allocate or read its SQL.
+//! A *text* is one SQL string of a request, and may hold several statements. Every write passes
+//! through here, so the path for a statement that changes rows neither allocates nor reads the SQL.
 
 use crate::command::record::{RequestRecord, StatementOutcome, StatementRecord};
 use crate::command::{Asked, Statement};
@@ -13,13 +16,13 @@ use crate::db::sql::class::{self, StatementClass};
 /// The pragmas that set a value in the database file.
 const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
-/// What became of the texts of one request.
+/// The outcomes of the texts of one request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestEffects {
-    /// One for each statement that has run.
+    /// One element for each statement that has run.
     effects: Vec<StatementEffect>,
     texts: Vec<TextEnd>,
-    /// The parameters that the statements of the running text have taken.
+    /// The number of parameter values that the statements of the running text have consumed.
     taken: usize,
     /// Whether the running text has a failed statement that may have kept rows.
     has_noted_failure: bool,
@@ -27,9 +30,9 @@ pub(crate) struct RequestEffects {
     committed: usize,
     /// The open savepoints, each with its position among the statements.
     savepoints: Vec<(String, usize)>,
-    /// Whether some value of the request has not gone into a lasting write.
+    /// Whether some value of the request was not used by a committed write.
     has_no_op: bool,
-    /// Whether the record must list a text.
+    /// Whether some text must be listed in the record, because it is not `is_ordinary`.
     has_unusual_text: bool,
 }
 
@@ -37,13 +40,13 @@ pub(crate) struct RequestEffects {
 struct StatementEffect {
     record: StatementRecord,
     is_control: bool,
-    /// Whether the entry may keep its values.
+    /// Whether the statement had a lasting effect, so that the entry may keep its values.
     has_effect: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct TextEnd {
-    /// The position behind its last statement.
+    /// The position in `effects` after the text's last statement.
     end: usize,
     taken: usize,
     sql_bytes: usize,
@@ -55,35 +58,35 @@ struct TextEnd {
 pub(super) struct FinishedStatement<'s> {
     pub(super) sql: &'s str,
     pub(super) class: StatementClass,
-    /// Whether it, or one of its triggers, has written to the database.
+    /// Whether the statement, or one of its triggers, has written to the database.
     pub(super) has_written: bool,
     /// The rows that SQLite counts for an INSERT, UPDATE or DELETE.
     pub(super) rows: u64,
-    /// The values that it has taken.
+    /// The number of parameter values that the statement has consumed.
     pub(super) taken: usize,
 }
 
-/// What became of one text. The default stands for a text that never ran.
+/// The outcome of one text. The default represents a text that never ran.
 #[derive(Clone, Copy, Default)]
 pub(in crate::db) struct TextEffects<'t> {
     effects: &'t [StatementEffect],
     has_succeeded: bool,
-    /// How many values its statements have taken.
+    /// The number of parameter values that the text's statements have consumed.
     pub(in crate::db) taken: usize,
 }
 
 impl TextEffects<'_> {
-    /// Every statement has had an effect.
+    /// A text in which every statement had an effect.
     pub(in crate::db) const WRITTEN: Self =
         Self { effects: &[], has_succeeded: true, taken: usize::MAX };
 
-    /// Whether the statement at this position of the text has left nothing in the database.
+    /// Whether the statement at this position of the text had no lasting effect on the database.
     pub(in crate::db) fn is_no_op(self, position: usize) -> bool {
         !self.effects.get(position).map_or(self.has_succeeded, |effect| effect.has_effect)
     }
 }
 
-/// The outcome of a statement that is committed, if it has written anything at all.
+/// The outcome of a committed statement by its class, assuming that a write has matched rows.
 pub(in crate::db) fn outcome_of_write(sql: &str, class: StatementClass) -> StatementOutcome {
     let sets_stored_pragma = || {
         let mut tokens = class::statement(sql);
@@ -107,7 +110,7 @@ fn is_ordinary(effects: &[StatementEffect]) -> bool {
 }
 
 impl RequestEffects {
-    /// Begins a request, and keeps the memory.
+    /// Resets the state for a new request, keeping the allocations.
     pub(in crate::db) fn start(&mut self) {
         self.effects.clear();
         self.texts.clear();
@@ -138,7 +141,7 @@ impl RequestEffects {
         self.taken += taken;
     }
 
-    /// Notes a statement that has failed, and has or may have kept rows.
+    /// Records a failed statement that has kept, or may have kept, some of its changes.
     pub(super) fn note_failure(&mut self, outcome: StatementOutcome) {
         self.push_failure(outcome);
         self.has_noted_failure = true;
@@ -155,7 +158,8 @@ impl RequestEffects {
         }
     }
 
-    /// Tracks a transaction control statement. Returns false for any other.
+    /// Tracks savepoints and rollbacks. Returns true for transaction control, blank statements and
+    /// `PRAGMA foreign_keys`, and false for all others.
     fn follow_control(&mut self, sql: &str, class: StatementClass) -> bool {
         let name = if class.names_savepoint() { class::savepoint(sql) } else { String::new() };
         let found = self.savepoints.iter().rposition(|(own, _)| *own == name);
@@ -175,13 +179,14 @@ impl RequestEffects {
         true
     }
 
-    /// Notes that no transaction is open after a statement whose work SQLite has kept.
+    /// Marks all statements so far as committed. Called when no transaction is open after a
+    /// statement whose work SQLite has kept.
     pub(super) fn note_commit(&mut self) {
         self.committed = self.effects.len();
         self.savepoints.clear();
     }
 
-    /// Notes that whatever was not committed is gone.
+    /// Marks all uncommitted statements as rolled back.
     pub(in crate::db) fn roll_back(&mut self) {
         self.undo_from(self.committed);
         self.note_commit();
@@ -197,10 +202,10 @@ impl RequestEffects {
         }
     }
 
-    /// Ends a text that the request's entry records.
+    /// Finishes a text that is stored in the log entry.
     pub(in crate::db) fn end_text(&mut self, statement: &Statement, has_succeeded: bool) {
         if !std::mem::take(&mut self.has_noted_failure) && !has_succeeded {
-            // It stays a failure if a later transaction is rolled back.
+            // The statement must remain `Failed` even if a later transaction is rolled back.
             let is_committed = self.committed == self.effects.len();
             self.push_failure(StatementOutcome::Failed);
             self.committed = if is_committed { self.effects.len() } else { self.committed };
@@ -218,7 +223,7 @@ impl RequestEffects {
         self.texts.push(TextEnd { end, taken, sql_bytes, has_succeeded });
     }
 
-    /// Ends a text that the entry does not record.
+    /// Finishes a text that is not stored in the log entry, and discards its outcomes.
     pub(in crate::db) fn skip_text(&mut self) {
         self.effects.truncate(self.start_of(self.texts.len()));
         (self.taken, self.committed) = (0, self.committed.min(self.effects.len()));
@@ -234,7 +239,7 @@ impl RequestEffects {
         self.has_no_op
     }
 
-    /// The outcomes of the texts that an entry can hold.
+    /// Builds the record for the log entry, limited to the texts that fit into the entry.
     pub(crate) fn to_record(&self) -> RequestRecord {
         let (mut record, mut sql_bytes, mut writes_end) = (RequestRecord::default(), 0, 0);
         for (position, text) in self.texts.iter().enumerate() {

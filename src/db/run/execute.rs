@@ -1,7 +1,12 @@
-//! Runs one SQL text: binds parameters, steps statements and collects rows.
+//! Runs one SQL text, which may hold several statements: compiles them, binds parameters, steps
+//! them and collects rows.
 //!
-//! Reads and writes share this code and differ only in the fields of [`Executor`]. It produces
-//! rqlite-compatible results and must not depend on requests, batches or the log.
+//! Reads and writes share this code and differ only in the fields of [`Executor`]. Errors are
+//! divided into statement errors, which become results, and local faults, which never do (see
+//! `ExecError`).
+//!
+//! This module produces rqlite-compatible results, and must not depend on requests, batches or the
+//! log.
 
 use std::cell::{Cell, RefCell};
 
@@ -34,33 +39,34 @@ use crate::db::sql::splitter::Splitter;
 /// Which statements return their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum RowsOf {
-    /// All that have columns.
+    /// All statements that have result columns.
     All,
     /// Only INSERT, UPDATE and DELETE with RETURNING.
     Returning,
 }
 
-/// Why there is no result.
+/// The reason why a statement has no result.
 #[derive(Debug)]
 pub(in crate::db) enum ExecError {
     /// The statement failed with this message, as it would on every node.
     Failed(String),
-    /// The progress handler ended it.
+    /// The progress handler interrupted the statement.
     Interrupted,
-    /// The enclosing transaction is lost, as through `OR ROLLBACK`. Holds the error, if any.
+    /// The enclosing transaction was rolled back, for example by `OR ROLLBACK`. Holds the error
+    /// message, if any.
     TransactionLost(Option<String>),
     /// A failure local to this node.
     Fault(Fault),
 }
 
 impl ExecError {
-    /// Sorts an error by its result code alone.
+    /// Classifies an error by its result code alone.
     pub(in crate::db) fn of(error: &Error) -> Self {
         fault::classify(error).map_or_else(Self::Fault, Self::Failed)
     }
 
-    /// Converts the end of the server's own statement. Whatever its result code, it is a local
-    /// fault.
+    /// Converts the error of one of the server's own statements. Whatever its result code, it is a
+    /// local fault.
     pub(in crate::db) fn into_fault(self) -> Fault {
         match self {
             Self::Fault(fault) => fault,
@@ -80,7 +86,7 @@ pub(in crate::db) struct RowCounts {
 }
 
 impl RowCounts {
-    /// Stays until a statement counts its rows.
+    /// The placeholder that remains until a statement counts its rows.
     pub(super) const NONE: Self = Self { last_insert_id: 0, rows_affected: u64::MAX };
 
     pub(super) fn rows_affected(self) -> Option<u64> {
@@ -100,7 +106,8 @@ pub(in crate::db) struct Executor<'c> {
     pub(in crate::db) is_enclosed: bool,
     /// Whether columns are named `table.column`.
     pub(in crate::db) qualify_columns: bool,
-    /// Whether values must match the parameters, and declared types keep their case.
+    /// Whether libSQL's rules apply: values must match the parameters exactly, and declared types
+    /// keep their case.
     pub(in crate::db) is_exact: bool,
     /// Whether to cache statements. Must be false if the authorizer's verdict can change between
     /// uses.
@@ -111,13 +118,13 @@ pub(in crate::db) struct Executor<'c> {
     pub(in crate::db) counts: &'c Cell<RowCounts>,
     /// Called before each compile or run, to reset the instruction limit or timeout.
     pub(in crate::db) before_each: &'c dyn Fn(),
-    /// Set if changed rows are captured.
+    /// Set if changed rows are recorded for change data capture.
     pub(in crate::db) recorder: Option<&'c ChangeRecorder>,
-    /// Set if a log entry records the SQL.
+    /// Set if the SQL and its outcomes are recorded in a log entry.
     pub(in crate::db) effects: Option<&'c RefCell<RequestEffects>>,
-    /// Set in a request with `transaction`.
+    /// Tracks the `foreign_keys` setting. Set in a request with the `transaction` option.
     pub(in crate::db) keys: Option<&'c RefCell<ForeignKeysTracker>>,
-    /// Set in a request that may have transactions of its own.
+    /// Set in a request that may contain its own transactions.
     pub(in crate::db) uncommitted: Option<&'c RefCell<UncommittedWrites>>,
 }
 
@@ -214,7 +221,8 @@ impl Executor<'_> {
         Ok(result)
     }
 
-    /// Makes the connection ready for one statement. Returns whether that has anything to do.
+    /// Prepares the connection for one statement. Returns false if the statement must be skipped as
+    /// a no-op.
     fn prepare_for(&self, sql: &str) -> Result<bool, ExecError> {
         self.follow_keys(sql)?;
         self.prepare_to_compile()?;
@@ -232,7 +240,8 @@ impl Executor<'_> {
         StatementResult::Written { last_insert_id: 0, rows_affected: 0 }
     }
 
-    /// SQLite compiles the actions of foreign keys into a statement, so this comes first.
+    /// Applies the request's `foreign_keys` setting. This must precede compilation, because SQLite
+    /// compiles foreign key actions into the statement.
     fn follow_keys(&self, sql: &str) -> Result<(), ExecError> {
         let Some(keys) = self.keys else { return Ok(()) };
         let is_on = keys.borrow_mut().follow(sql);
@@ -274,7 +283,8 @@ impl Executor<'_> {
                 self.forget_schema()?;
                 compile()
             }
-            // All virtual tables are connected now, so a second event is about this statement.
+            // The event may come from connecting a virtual table. All of them are connected now, so
+            // a second event must be caused by this statement.
             (_, Some(CompileEvent::Shadow(_))) if !self.may_write_shadows => match compile()? {
                 (_, Some(CompileEvent::Shadow(table))) => {
                     Err(ExecError::Failed(format!("table {table} may not be modified")))
@@ -285,19 +295,21 @@ impl Executor<'_> {
         }
     }
 
-    /// EXPLAIN does not notice that another connection has changed the schema. FTS5's check does
-    /// not notice new rows.
+    /// Reloads the schema. Otherwise EXPLAIN would miss another connection's schema change, and
+    /// FTS5's integrity check would miss new rows.
     fn forget_schema(&self) -> Result<(), ExecError> {
         self.authorizer.forget_schema(self.connection).map_err(|error| self.exec_error(&error))
     }
 
-    /// Repeats the pragmas that wait for a VACUUM. They may have come on another connection.
+    /// Repeats the `page_size` and `auto_vacuum` pragmas that take effect at the next VACUUM,
+    /// because they may have been set on another connection.
     fn ask_for_layout(&self) -> rusqlite::Result<()> {
         let ask = |(name, value)| self.connection.pragma_update(None, name, value);
         self.authorizer.as_trusted(|| self.authorizer.layout().into_iter().try_for_each(ask))
     }
 
-    /// SQLite needs no VACUUM to give a new database its layout. Ours has a first page already.
+    /// Applies the layout pragmas immediately if the database is empty. Plain SQLite needs no
+    /// VACUUM for a new database, but a node's database already has its first page.
     fn lay_out_if_empty(&self) -> rusqlite::Result<()> {
         if self.connection.is_autocommit() && schema::is_empty(self.connection)? {
             self.ask_for_layout()?;
@@ -365,14 +377,15 @@ impl Executor<'_> {
         Ok(self.written())
     }
 
-    /// Refuses a schema in which DROP or ALTER would miss a row.
+    /// Fails if the schema has a row with an inexact name, which DROP or ALTER would miss.
     fn check_names(&self) -> Result<(), ExecError> {
         self.authorizer
             .inexact_name(self.connection)
             .map_or(Ok(()), |why| Err(ExecError::Failed(why)))
     }
 
-    /// Runs a statement by `step`, then checks that any enclosing transaction is still open.
+    /// Runs a statement by calling `step`, then checks that any enclosing transaction is still
+    /// open.
     fn run_checked(
         &self,
         sql: &str,
@@ -415,8 +428,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Notes a write that has failed, if SQLite may have kept a part of its work. It `ran_alone`
-    /// outside a transaction.
+    /// Records a failed write if SQLite may have kept a part of its work. `has_counted` is whether
+    /// `total_changes()` has grown, and `ran_alone` is whether the write ran outside a transaction.
     fn record_failure(&self, sql: &str, has_counted: bool, ran_alone: bool) {
         let Some(effects) = self.effects else { return };
         let (code, has_temporary) = (self.authorizer.code(), self.authorizer.session_state.get());

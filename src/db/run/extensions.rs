@@ -1,6 +1,8 @@
-//! Adds extensions to connections: two of the `sqlite3` shell, and the operator's.
+//! Adds extensions to each connection: `regexp` and `generate_series`, as in the `sqlite3` shell,
+//! and the shared libraries that the operator has configured.
 //!
-//! A shared library belongs to the whole process, and so does the list of extensions.
+//! The list of libraries is global and set once, because a shared library is loaded into the whole
+//! process.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
@@ -12,7 +14,7 @@ use super::{raw, regexp, series};
 /// The libraries, and a connection that keeps them loaded even if their files are removed.
 static LOADED: OnceLock<(Vec<PathBuf>, Mutex<Connection>)> = OnceLock::new();
 
-/// Why no extension was enabled.
+/// The reason why `enable` failed. No extension is enabled then.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EnableError {
     #[error(transparent)]
@@ -28,7 +30,7 @@ fn hint(error: &rusqlite::Error) -> &'static str {
     if lacks_entry { "; an extension must keep its original file name" } else { "" }
 }
 
-/// Tries each library, then adds all to the connections that open from now on.
+/// Checks that each library loads, then adds all of them to the connections that open from now on.
 pub(crate) fn enable(libraries: Vec<PathBuf>) -> Result<(), EnableError> {
     let connection = Connection::open_in_memory()?;
     for path in &libraries {
@@ -46,14 +48,15 @@ pub(crate) fn names() -> Vec<String> {
     names
 }
 
-/// Loads the extensions. The operator's come last, so they can replace ours.
+/// Loads the extensions into a connection. The operator's come last, so that they can replace the
+/// built-in ones.
 pub(crate) fn add_to(connection: &Connection) -> rusqlite::Result<()> {
     regexp::install(connection)?;
     series::install(connection)?;
     libraries().iter().try_for_each(|path| raw::load_extension(connection, path))
 }
 
-/// Whether the operator has given any extension.
+/// Whether the operator has configured any extension.
 pub(in crate::db) fn are_loaded() -> bool {
     !libraries().is_empty()
 }

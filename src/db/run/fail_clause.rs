@@ -1,9 +1,11 @@
-//! Decides whether a failed statement may have kept the work of its triggers.
+//! Decides whether a failed statement may have kept the work of its triggers, so that the history
+//! records its outcome correctly.
 //!
-//! SQLite undoes a statement that fails, except under the conflict resolution FAIL, which comes from
-//! `OR FAIL`, `ON CONFLICT FAIL` or `RAISE(FAIL)`. It then reports the rows that the statement itself
-//! has kept, but not those of its triggers. The compiled program shows whether the error that
-//! occurred can have had that resolution.
+//! SQLite undoes a statement that fails, except under the conflict resolution FAIL, which comes
+//! from `OR FAIL`, `ON CONFLICT FAIL` or `RAISE(FAIL)`. SQLite then reports the rows that the
+//! statement itself has kept, but not those of its triggers. This module therefore inspects the
+//! compiled program with EXPLAIN, to see whether the error that occurred can have had that
+//! resolution.
 
 use rusqlite::{Connection, Result, ffi};
 
@@ -27,7 +29,7 @@ pub(super) struct FailedWrite<'s> {
 struct FailExit {
     code: i64,
     is_in_trigger: bool,
-    /// Whether its own program writes to a table before it.
+    /// Whether the program that contains this instruction writes to a table before it.
     follows_write: bool,
 }
 
@@ -38,7 +40,7 @@ pub(in crate::db) fn is_in(sql: &str) -> bool {
 
 impl FailedWrite<'_> {
     pub(super) fn may_have_kept_work(&self, connection: &Connection) -> Result<bool> {
-        // The first two checks spare most failures a second compilation.
+        // The first two checks avoid a second compilation for most failures.
         Ok(self.code & 0xff == ffi::SQLITE_CONSTRAINT
             && (is_in(self.sql) || self.schema_has_clause(connection)?)
             && self.program_may_have_kept_work(connection)?)
@@ -79,14 +81,15 @@ impl FailedWrite<'_> {
             has_nested_trigger |= is_in_trigger && opcode == "Program";
             follows_write |= ["OpenWrite", "Clear", "VUpdate"].contains(&opcode);
         }
-        // SQLite does not count the rows of a step that fails midway. A step ends like that through
-        // a constraint, or through a RAISE in one of its own triggers.
+        // SQLite does not count the rows of a trigger step that fails midway, which happens through
+        // a constraint, or through a RAISE in a nested trigger.
         let may_end_step = self.code != ffi::SQLITE_CONSTRAINT_TRIGGER || has_nested_trigger;
         // A cascade that has failed midway leaves orphans, and that error replaces the first one.
         let hides_code = self.code == ffi::SQLITE_CONSTRAINT_FOREIGNKEY && has_nested_trigger;
         let mut possible =
             exits.iter().filter(|exit| hides_code || exit.code == i64::from(self.code));
-        // An earlier step that matched no row counts too, like any other committed write.
+        // An earlier trigger step counts as kept work even if it matched no row, like any other
+        // committed write.
         Ok(possible.any(|exit| {
             self.has_counted || exit.is_in_trigger && (may_end_step || exit.follows_write)
         }))

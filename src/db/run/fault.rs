@@ -1,8 +1,12 @@
 //! Separates statement errors from faults, which are failures local to this node.
 //!
-//! An error that the statement itself causes is an outcome, and is returned to the client. A fault
-//! (full disk, I/O error, out of memory) must never become one. The leader would commit the rest of
-//! the request, and nodes that replay a legacy entry would diverge.
+//! An error that the statement itself causes, such as a constraint violation, is its outcome and is
+//! returned to the client. A fault (full disk, I/O error, out of memory) must never become an
+//! outcome. Otherwise the leader would commit the rest of the request, and nodes that replay a
+//! legacy entry, which holds SQL instead of pages, would diverge.
+//!
+//! `classify` decides by SQLite's result code. A VFS can return only a code, so it leaves further
+//! details in thread-locals of this module.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error as StdError;
@@ -15,7 +19,7 @@ use crate::memory::MemoryShortage;
 use crate::os;
 use crate::storage::checked_file::TemporaryDamage;
 
-/// SQLite says only "disk I/O error" for this.
+/// The message for `SQLITE_IOERR_SHMMAP`, which SQLite describes only as "disk I/O error".
 const NO_MAP: &str = "its WAL index cannot be mapped into memory (mmap). Some file systems refuse \
     that, such as JFFS2: put the data directory on ext4, F2FS or UBIFS. On those, raise ulimit -v";
 
@@ -66,7 +70,7 @@ impl fmt::Display for Fault {
 
 impl StdError for Fault {}
 
-/// Why a page must not be used.
+/// The error for a page that has failed verification and must not be used.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::db) enum PageCorruption {
     #[error(
@@ -89,17 +93,18 @@ impl From<PageCorruption> for std::io::Error {
     }
 }
 
-/// Why a page of a virtual database is missing. That says nothing about the node's own files.
+/// The reason why a page of a virtual database, such as a historical state, cannot be read. It does
+/// not imply damage to the node's own files.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(in crate::db) struct UnreadableState(pub(in crate::db) String);
 
 impl UnreadableState {
-    /// SQLite itself never gives this result code.
+    /// The result code that a VFS returns for this error. SQLite itself never produces it.
     pub(in crate::db) const CODE: i32 = ffi::SQLITE_IOERR_DATA;
 
-    /// Whether the error is one, or concerns a temporary file. It is then kept for [`message`], as
-    /// a VFS can return no text.
+    /// Returns whether `error` is an `UnreadableState` or damage to a temporary file. If so, its
+    /// text is saved for [`message`], because a VFS cannot return text.
     pub(in crate::db) fn note(error: &std::io::Error) -> bool {
         let own = error.get_ref().filter(|it| it.is::<Self>() || it.is::<TemporaryDamage>());
         own.inspect(|own| UNREADABLE_STATE.set(Some(own.to_string()))).is_some()
@@ -137,7 +142,7 @@ impl Fault {
         Self::new(FaultKind::Stopped, message.to_owned())
     }
 
-    /// Creates a fault for a lack of disk space.
+    /// Creates a fault for a full disk.
     pub fn disk_full(message: &str) -> Self {
         Self::new(FaultKind::DiskFull, message.to_owned())
     }
@@ -152,7 +157,8 @@ impl Fault {
         Self::new(FaultKind::Damaged, message.to_owned())
     }
 
-    /// Creates a fault for a log entry's missing or damaged body file.
+    /// Creates a fault for a missing or damaged detached body, the file that holds a large log
+    /// entry's data.
     pub fn missing_file(name: &str) -> Self {
         let message = format!(
             "the detached body {name} is missing or damaged; the other nodes are asked for it. If \
@@ -169,7 +175,7 @@ impl Fault {
 }
 
 /// Returns the message of an error that the statement itself has caused, or else the local fault.
-/// The result code decides, by [`codes`].
+/// The decision is made by result code, in [`codes`].
 ///
 /// `SQLITE_INTERRUPT` is a fault here. A caller with its own limit checks that limit first.
 pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
@@ -221,7 +227,8 @@ thread_local! {
     static UNREADABLE_STATE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Records that the disk is full. SQLite has the same code for a table without free row ids.
+/// Records that the disk is full. SQLite's result code alone is ambiguous, because it also reports
+/// a table without free row ids.
 pub(in crate::db) fn note_disk_full() {
     DISK_FULL.set(true);
 }

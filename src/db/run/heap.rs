@@ -1,7 +1,10 @@
-//! Process-wide settings of SQLite: its heap draws from the memory budget.
+//! Wraps SQLite's allocator and page cache, so that SQLite stays within the node's memory budget.
 //!
-//! `sqlite3_config` is not thread-safe, and works only before SQLite's first use. So our functions
-//! are installed before `main`. They only pass each call on until a node sets its budget.
+//! Each allocation is charged to the job (the request or background task) of the calling thread,
+//! and fails if the budget refuses it.
+//!
+//! `sqlite3_config` is not thread-safe, and works only before SQLite's first use, so the wrappers
+//! are installed before `main`. They only forward each call until a node sets its budget.
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
@@ -17,7 +20,7 @@ use rusqlite::ffi;
 use super::recycled_blocks::RecycledBlocks;
 use crate::memory;
 
-/// What SQLite and malloc add to each allocation.
+/// The bytes that SQLite and malloc add to each allocation.
 const OVERHEAD_BYTES: usize = 24;
 
 /// SQLite's own allocator.
@@ -30,10 +33,10 @@ struct DefaultAllocator {
 
 static DEFAULT_ALLOCATOR: OnceLock<DefaultAllocator> = OnceLock::new();
 
-/// Whether allocations are charged.
+/// Whether allocations are charged to the memory budget.
 static IS_BUDGETED: AtomicBool = AtomicBool::new(false);
 
-/// The most pages in one cache.
+/// The maximum number of pages in one page cache.
 static CACHE_PAGES_MAX: AtomicI32 = AtomicI32::new(c_int::MAX);
 
 thread_local! {
@@ -49,14 +52,16 @@ static BEFORE_MAIN: unsafe extern "C" fn() = configure;
 /// # Safety
 /// No other thread may use SQLite meanwhile.
 unsafe extern "C" fn configure() {
-    // SAFETY: the caller guarantees what both need. `draw_from_budget` reports a failure.
+    // SAFETY: the caller guarantees what both functions require. `draw_from_budget` reports a
+    // failure.
     unsafe {
         wrap_caches().and_then(|()| wrap_allocator());
     }
 }
 
-/// Charges SQLite's allocations from now on to the job of the thread that makes them. Returns `None`
-/// if another library has used SQLite before `main`, so that this is impossible.
+/// Charges SQLite's allocations from now on to the job of the thread that makes them. Returns
+/// `None` if the wrappers could not be installed, because another library used SQLite before
+/// `main`.
 pub(crate) fn draw_from_budget() -> Option<()> {
     IS_BUDGETED.store(true, Ordering::Relaxed);
     DEFAULT_ALLOCATOR.get().map(drop)
@@ -67,7 +72,7 @@ pub(crate) fn recycling_blocks(work: impl FnOnce()) {
     RECYCLED.set(Some(RecycledBlocks::default()));
     work();
     for block in RECYCLED.take().into_iter().flat_map(RecycledBlocks::into_blocks) {
-        // SAFETY: SQLite has given up the block, and it has not been freed yet.
+        // SAFETY: SQLite has released the block, and it has not been freed yet.
         unsafe { (plain().free)(block) };
     }
 }
@@ -80,8 +85,8 @@ fn with_recycled<T>(bytes: c_int, work: impl FnOnce(&mut RecycledBlocks) -> T) -
     RECYCLED.try_with(|recycled| recycled.borrow_mut().as_mut().map(work)).ok().flatten()
 }
 
-/// Limits every later page cache to `pages`. That of a temporary table has no pragma, and two of the
-/// usual size would take all that a small node has for one statement.
+/// Limits every later page cache to `pages`. No pragma limits the cache of a temporary table, and
+/// two caches of the default size would use all the memory that a small node has for one statement.
 pub(crate) fn limit_caches(pages: c_int) {
     CACHE_PAGES_MAX.store(pages, Ordering::Relaxed);
 }
@@ -105,9 +110,9 @@ unsafe fn wrap_allocator() -> Option<()> {
     let (xmalloc, xfree, xrealloc) = (Some(allocate as _), Some(free as _), Some(resize as _));
     let ours =
         ffi::sqlite3_mem_methods { xMalloc: xmalloc, xFree: xfree, xRealloc: xrealloc, ..methods };
-    // SAFETY: SQLite copies the struct. Our functions only wrap those that it had.
+    // SAFETY: SQLite copies the struct. The new functions only wrap the previous ones.
     let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const ours) };
-    // Each temporary table of a statement would begin with memory for 20 pages.
+    // Disable preallocation, or each temporary table would start with memory for 20 pages.
     // SAFETY: the option takes a buffer, which may be null, and two numbers.
     unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PAGECACHE, null_mut::<c_void>(), 0, 0) };
     (code == ffi::SQLITE_OK).then_some(())
@@ -131,7 +136,7 @@ unsafe fn wrap_caches() -> Option<()> {
         (code == ffi::SQLITE_OK).then(|| methods.assume_init())?
     };
     PLAIN.set(methods.xCachesize.replace(set_size)?).ok()?;
-    // SAFETY: SQLite copies the struct. Our function only wraps the one that it had.
+    // SAFETY: SQLite copies the struct. The new function only wraps the previous one.
     let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PCACHE2, &raw const methods) };
     (code == ffi::SQLITE_OK).then_some(())
 }
@@ -159,14 +164,15 @@ unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
         return null_mut();
     }
     let recycled = with_recycled(bytes, |recycled| recycled.take(bytes)).flatten();
-    // SAFETY: SQLite calls this as it would call its own function. So it is in the two below.
+    // SAFETY: SQLite calls this as it would call its own function. The same holds for `free` and
+    // `resize`.
     recycled.unwrap_or_else(|| unsafe { (plain().allocate)(bytes) })
 }
 
 unsafe extern "C" fn free(block: *mut c_void) {
     // SAFETY: see `allocate`.
     let bytes = unsafe { (plain().size)(block) };
-    // SAFETY: SQLite has given up each of these blocks, and each is freed once.
+    // SAFETY: SQLite has released each of these blocks, and each is freed once.
     let free = |block| unsafe { (plain().free)(block) };
     if with_recycled(bytes, |recycled| recycled.keep(bytes, block, free)).is_none() {
         free(block);

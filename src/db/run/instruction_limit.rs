@@ -1,8 +1,13 @@
-//! Limits a write's duration in SQLite VM instructions rather than seconds.
+//! The progress handler of write connections, which limits a write's duration in SQLite VM
+//! instructions rather than seconds.
 //!
-//! The leader alone runs a write today. Instructions are still needed for the entries of `legacy`,
-//! which every node runs: such a statement must fail everywhere or nowhere.
-//! Shutdown also interrupts statements, but that is a fault and never an outcome.
+//! Normally only the leader runs a write. However, every node runs the SQL of legacy entries (see
+//! `db::legacy`), and such a statement must fail on all nodes or on none, which a time limit cannot
+//! guarantee.
+//!
+//! The handler also interrupts a statement at shutdown, on a kill, when its client disconnects and
+//! when memory is refused. Only the instruction limit is deterministic, so `take_exceeded`
+//! distinguishes it from those causes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,7 +27,8 @@ const DEFAULT_MAX: u64 = 20_000_000_000;
 /// Periods between two checks for a disconnected client: about 40 ms. Each is a system call.
 const PERIODS_PER_POLL: u64 = 4_096;
 
-/// After this many periods a request is long, and those behind it go back to their queue: 40 ms.
+/// After this many periods (about 40 ms), a request counts as long, and the requests batched after
+/// it return to their queue.
 const PERIODS_OF_LONG: u64 = 4_096;
 
 /// Returns true once a statement's client has disconnected.
@@ -42,8 +48,9 @@ impl Interrupter {
 /// The instruction counter of one write connection.
 #[derive(Default)]
 pub(in crate::db) struct InstructionMeter {
+    /// The periods that the current statement may still run.
     left: AtomicU64,
-    /// Periods of all statements so far.
+    /// The periods that all statements have run so far.
     passed: AtomicU64,
     is_exceeded: AtomicBool,
     interrupter: Interrupter,
@@ -69,7 +76,8 @@ impl InstructionMeter {
     pub(in crate::db) fn start(&self, instructions_max: u64) {
         let max = if instructions_max == 0 { DEFAULT_MAX } else { instructions_max };
         self.left.store(max.div_ceil(PERIOD), Ordering::Relaxed);
-        // The short statements of a script never reach the progress handler.
+        // Pause here too, because the short statements of a script never reach the progress
+        // handler.
         meanwhile::pause();
     }
 
@@ -77,13 +85,14 @@ impl InstructionMeter {
         self.passed.load(Ordering::Relaxed)
     }
 
-    /// Whether requests have run so long since `periods` that no other should join them.
+    /// Whether requests have run so long since the count was `periods` that no more should join
+    /// their batch.
     pub(in crate::db) fn is_long_since(&self, periods: u64) -> bool {
-        // A connection that was opened anew meanwhile has begun to count again.
+        // The count starts again at 0 if the connection was reopened in the meantime.
         self.periods().saturating_sub(periods) >= PERIODS_OF_LONG
     }
 
-    /// Stops the next statements if their client goes.
+    /// Sets the check that interrupts the next statements if their client disconnects.
     pub(in crate::db) fn watch_client(&self, is_gone: Option<IsGone>) {
         *lock(&self.is_gone) = is_gone;
     }
@@ -94,6 +103,7 @@ impl InstructionMeter {
         self.is_exceeded.swap(false, Ordering::Relaxed)
     }
 
+    /// Counts one period. Returns true if the statement must be interrupted.
     fn tick(&self) -> bool {
         meanwhile::run();
         meanwhile::pause();

@@ -1,4 +1,7 @@
-//! Builds the error of a statement that the memory budget or another limit has ended.
+//! Builds the error of a statement that was stopped by the memory budget or another resource limit.
+//!
+//! A statement that can never fit fails like any other SQL error. If the shortage is temporary, or
+//! has rolled back an open transaction, the whole request fails with a `Fault` instead.
 
 use rusqlite::{Error, ffi};
 
@@ -10,8 +13,9 @@ use crate::memory::{self, MemoryShortage};
 use crate::util::sql_cause::SqlCause;
 
 impl Executor<'_> {
-    /// Without memory, SQLite may roll back the whole open transaction. The request's next
-    /// statements would then commit one by one, so the request fails as a whole instead.
+    /// Checks whether a statement has lost the open transaction. When it runs out of memory, SQLite
+    /// may roll back the whole transaction. The request's next statements would then commit one by
+    /// one, so the request fails as a whole instead.
     pub(super) fn after_step<T>(
         &self,
         result: Result<T, ExecError>,
@@ -26,7 +30,7 @@ impl Executor<'_> {
             if result.is_err() && self.authorizer.has_met_limit() {
                 uncommitted.borrow_mut().is_aborted = true;
             } else {
-                // The SQL has ended it, perhaps with OR ROLLBACK or RAISE.
+                // The SQL itself has ended the transaction, perhaps with OR ROLLBACK or RAISE.
                 uncommitted.borrow_mut().end_transaction();
             }
         }
@@ -42,7 +46,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Explains an error with this primary code, if the budget has caused it.
+    /// Returns the error to report for this primary result code, if the memory budget has caused
+    /// it.
     pub(super) fn beyond_budget(&self, code: i32, error: &Error) -> Option<ExecError> {
         let bytes_max = written_bytes_max();
         let is_limited = self.access == ConnectionMode::Write && !self.authorizer.is_legacy();
@@ -61,7 +66,8 @@ impl Executor<'_> {
             ffi::SQLITE_INTERRUPT | ffi::SQLITE_ERROR if is_refused => {
                 Some(ExecError::short_of(short))
             }
-            // The draft's file reports a refusal in this way.
+            // The VFS of the draft (the leader's overlay for writes) reports refused memory as an
+            // I/O error.
             ffi::SQLITE_IOERR if is_refused => Some(ExecError::Fault(Fault::short_of(short))),
             _ => None,
         }
@@ -69,8 +75,8 @@ impl Executor<'_> {
 }
 
 impl ExecError {
-    /// A statement that can never fit fails by itself. One that could fit fails its whole request,
-    /// which the client may send again.
+    /// Converts a memory shortage. A statement that can never fit fails on its own. A statement
+    /// that could fit later fails its whole request, which the client may retry.
     pub(super) fn short_of(short: MemoryShortage) -> Self {
         match short {
             MemoryShortage::ExceedsLimit => ExecError::Failed(short.to_string()),

@@ -1,4 +1,9 @@
-//! Runs the INSERTs that differ only in their literals with one compiled statement.
+//! Speeds up runs of INSERTs that differ only in their literals, such as those of an SQL dump.
+//!
+//! The literals of a single-row INSERT are replaced by parameters, so that all such INSERTs share
+//! one compiled statement. For example, `INSERT INTO t VALUES(1, 'a')` runs as
+//! `INSERT INTO t VALUES(?, ?)`. Where the result is certain to be the same, dozens of rows are
+//! also *joined* into one multi-row INSERT. The text is parsed by `db::sql::row`.
 
 use rusqlite::config::DbConfig;
 
@@ -12,21 +17,22 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::row::{self, InsertTemplate, LiteralRules};
 use crate::memory;
 
-/// The most values in an INSERT that joins the rows of a script. More would hardly be faster.
+/// The maximum number of values in a joined INSERT. More would hardly be faster.
 const JOINED_VALUES_MAX: usize = 160;
 
-/// Fewer joined INSERTs than this would not pay for the query in `may_join`.
+/// The minimum number of joined INSERTs that justifies the cost of the query in `may_join`.
 const JOINS_MIN: usize = 4;
 
 /// Rows are not joined if their table's definition has one of these words. `changes()` and virtual
-/// tables can tell where a statement ends. ON CONFLICT may keep some rows of a failed statement.
-/// A table WITHOUT ROWID is as slow as an index.
+/// tables can observe statement boundaries. ON CONFLICT may keep some rows of a failed statement. A
+/// WITHOUT ROWID table is as slow as an index (see `may_join`).
 const KEEP_ROWS_APART: [&str; 4] = ["changes", "virtual", "conflict", "without"];
 
-/// What [`Executor::rows_like`] has done. After an error, the next statement is the one to blame.
+/// The progress of [`Executor::rows_like`]. After an error, the statement that failed is the first
+/// one without a count.
 #[derive(Default)]
 pub(in crate::db) struct InsertedRows {
-    /// The length of the statements that were read.
+    /// The length in bytes of the statements that were parsed.
     pub(in crate::db) bytes: usize,
     /// For each statement that has succeeded, how many rows it has added.
     pub(in crate::db) counts: Vec<u64>,
@@ -34,7 +40,8 @@ pub(in crate::db) struct InsertedRows {
 }
 
 impl Executor<'_> {
-    /// Returns the statement with parameters in place of its literals, if it may be kept so.
+    /// Returns the statement with parameters in place of its literals, if it is a single-row INSERT
+    /// that may be cached in that form.
     pub(super) fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
         let is_bare = matches!(parameters, Parameters::Positional(values) if values.is_empty());
         let may_keep = self.keep_compiled || self.may_write_shadows;
@@ -45,8 +52,8 @@ impl Executor<'_> {
         row::with_parameters(sql, literal_rules())
     }
 
-    /// Runs the statements that begin `text`, as long as they differ from `done` only in their
-    /// literals. An enclosing transaction must be rolled back after an error.
+    /// Runs the statements at the start of `text`, as long as they differ from the statement `done`
+    /// only in their literals. An enclosing transaction must be rolled back after an error.
     pub(in crate::db) fn rows_like(
         &self,
         done: &Statement,
@@ -81,7 +88,8 @@ impl Executor<'_> {
                 let mut again = values.clone();
                 if let Err(stop) = self.insert(&sql, 1, &mut values, &mut InsertedRows::default()) {
                     if matches!(stop, ExecError::Failed(_)) {
-                        // The script fails in any case. This finds the statement to blame.
+                        // The script fails in any case. Rerun the rows singly to find the one that
+                        // fails.
                         self.insert(&row.sql, joined, &mut again, inserted)?;
                     }
                     return Err(stop);
@@ -120,21 +128,21 @@ impl Executor<'_> {
 
     /// Whether one INSERT of many rows does the same as an INSERT for each, and is faster.
     ///
-    /// Triggers, foreign keys and CDC can tell where a statement ends. For many rows, SQLite also
-    /// checks the keys that refer to the table. An index would copy a random page to the
-    /// statement's journal for each row.
+    /// Triggers, foreign keys and change data capture can observe statement boundaries. For many
+    /// rows, SQLite also checks the keys that refer to the table. An index would copy a random page
+    /// to the statement's journal for each row.
     fn may_join(&self, shape: InsertTemplate<'_>) -> bool {
         let is_usual = self.recorder.is_none()
-            // A session may go on after an error, and must then have the rows before it.
+            // A session may continue after an error, and must then keep the rows before it.
             && self.is_enclosed
             && self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false)
-            // A temporary table may hide the table, and a temporary trigger may watch it.
+            // A temporary table may shadow the table, and a temporary trigger may fire on it.
             && !self.authorizer.session_state.get();
         if !is_usual {
             return false;
         }
         let Some(table) = shape.plain_table() else { return false };
-        // A trigger or an index is a second row, which makes `query_one` fail.
+        // A trigger or an index adds a second schema row, which makes `query_one` fail.
         let sql = "SELECT lower(sql) FROM main.sqlite_schema WHERE tbl_name=?1 COLLATE NOCASE";
         let query = self.connection.prepare_cached(sql);
         let only = query.and_then(|mut it| it.query_one([table], |row| row.get::<_, String>(0)));

@@ -1,7 +1,12 @@
-//! A per-thread callback that lets the writer do other work during a long statement.
+//! Per-thread callbacks that let the writer thread do other work during a long statement.
 //!
-//! The progress handler calls it. So does each VFS write, because a single SQLite instruction, such
-//! as merging a sort, can take long.
+//! The writer thread both runs SQL and maintains the Raft log, so a long statement must not block
+//! it completely. There are two hooks:
+//!
+//! * The callback of `do_meanwhile` is called by the progress handler. Each VFS write calls it too,
+//!   because a single SQLite instruction, such as merging a sort, can take long.
+//! * The callback of `with_pauses` is called only between statements and instructions, so it may
+//!   use other connections.
 
 use std::cell::RefCell;
 

@@ -1,4 +1,22 @@
-//! Runs SQL on one connection: authorizer, functions, limits, results and errors.
+//! Runs SQL on one SQLite connection. Both the reader pool and the writer thread use this module.
+//!
+//! `connection` opens and configures connections, and `execute` runs one SQL text on them. The
+//! other files provide the parts:
+//!
+//! | area | files |
+//! |---|---|
+//! | what SQL may do | `authorizer`, `denial`, `schema` |
+//! | compiling | `compile`, `statement_cache`, `literals`, `bind` |
+//! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome`, `state_warning` |
+//! | errors | `fault`, `codes`, `limit_errors` |
+//! | what a write has done | `effects`, `fail_clause`, `uncommitted` |
+//! | limits and long statements | `instruction_limit`, `meanwhile`, `query_log` |
+//! | memory | `heap`, `recycled_blocks` |
+//! | replaced built-ins | `counters`, `data_version`, `random`, `search` |
+//! | added SQL features | `alter_column`, `alter_default`, `extensions`, `regexp`, `series` |
+//! | sessions | `session_step` |
+//! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `sliced_checkpoint` |
+//! | calls that `rusqlite` does not offer | `raw` |
 
 mod alter_column;
 mod alter_default;

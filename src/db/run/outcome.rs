@@ -1,6 +1,6 @@
 //! Statement results, either buffered or streamed row by row.
 //!
-//! Results of writes are buffered until their entry commits. A read streams its rows to a
+//! Results of writes are buffered until their log entry commits. A read streams its rows to a
 //! [`Receiver`], so its memory use does not depend on the number of rows.
 
 use std::borrow::Cow;
@@ -12,12 +12,12 @@ use crate::command::Value;
 pub struct Outcome<R = Rows> {
     /// Rows, counts or an error.
     pub result: StatementResult<R>,
-    /// How long it took; `None` when it never ran.
+    /// How long the statement took, or `None` if it never ran.
     pub seconds: Option<f64>,
 }
 
 impl Outcome {
-    /// The memory that its rows or its message take.
+    /// The memory used by the rows or the error message.
     pub(crate) fn bytes(&self) -> u64 {
         let bytes = match &self.result {
             StatementResult::Written { .. } => 0,
@@ -74,7 +74,7 @@ pub struct Rows {
 /// The columns of a statement that returns rows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Columns {
-    /// Names, as SQLite gives them (or `table.column` where asked for).
+    /// The names as SQLite reports them, or `table.column` if qualified names were requested.
     pub names: Vec<String>,
     /// Declared types, lower case; empty where the column is an expression or has none.
     pub declared: Vec<String>,
@@ -112,7 +112,8 @@ pub trait Row {
     /// Returns the value in the zero-based `column`.
     fn cell(&self, column: usize) -> Cell<'_>;
 
-    /// Returns the stored bytes of a text, which need not be UTF-8. A buffered row has lost them.
+    /// Returns the stored bytes of a text, which need not be UTF-8. Returns `None` for other types,
+    /// and for a buffered row, which no longer has them.
     #[doc(hidden)]
     fn text_bytes(&self, _column: usize) -> Option<&[u8]> {
         None

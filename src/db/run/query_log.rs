@@ -1,8 +1,8 @@
 //! Logs slow statements with their duration and their user, for `-query-log`.
 //!
-//! Each thread knows whose SQL it runs, because the released types of a request can get no field
-//! for that. SQL without a sender is the server's own, and is never logged. While the log is off,
-//! nothing here reads a clock or allocates.
+//! The user is kept in a thread-local, because the request types are public API and cannot gain a
+//! field for it. SQL without a sender is the server's own, and is never logged. While the log is
+//! off, nothing here reads a clock or allocates.
 //!
 //! Statements that were sent as one text share a line, and so do consecutive rows of a loaded dump.
 
@@ -15,19 +15,19 @@ use crate::db::running;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::util::hex;
 
-/// The SQL in one line, and likewise its values. With all escapes, a line stays below the 48 KiB
-/// at which journald would split it.
+/// The length limit for the SQL in one line, and separately for its values. Even with all escapes,
+/// a line then stays below the 48 KiB at which journald would split it.
 const TEXT_BYTES_MAX: usize = 2048;
 
 /// Only a name can follow these words.
 const BEFORE_NAMES: [&str; 7] = ["AS", "FROM", "INDEX", "INTO", "JOIN", "TABLE", "UPDATE"];
 
-/// The least duration that is logged, and whether values are shown.
+/// The minimum duration that is logged, and whether values are shown.
 static SETTINGS: OnceLock<(Duration, ShownSql)> = OnceLock::new();
 
 thread_local! {
     static SENDER: RefCell<SqlSender> = const { RefCell::new(None) };
-    /// The lines of the running [`attempt`].
+    /// The lines that the running [`attempt`] holds back.
     static HELD: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn start(duration_min: Duration, shown: ShownSql) {
     SETTINGS.get_or_init(|| (duration_min, shown));
 }
 
-/// Says whose SQL this thread runs from now on. `sender` is called only if the log is on.
+/// Sets whose SQL this thread runs from now on. `sender` is called only if the log is on.
 pub(crate) fn set_sender(sender: impl FnOnce() -> SqlSender) {
     if SETTINGS.get().is_some() {
         SENDER.set(sender());
@@ -57,7 +57,8 @@ pub(crate) fn sender() -> SqlSender {
     SETTINGS.get().and_then(|_| SENDER.with_borrow(Clone::clone))
 }
 
-/// Runs statements that may have to run again. They are logged only if the result `is_final`.
+/// Runs statements that may have to run again. They are logged only if `is_final` accepts the
+/// result.
 pub(in crate::db) fn attempt<T>(run: impl FnOnce() -> T, is_final: fn(&T) -> bool) -> T {
     let is_on = SETTINGS.get().is_some();
     if is_on {
@@ -104,7 +105,8 @@ fn write_line(line: String) {
     });
 }
 
-/// `Debug` escapes quotes, all kinds of line breaks, and the codes of terminals.
+/// Formats a statement for the log. `Debug` escapes quotes, all kinds of line breaks, and terminal
+/// control codes.
 fn describe(Statement { sql, parameters }: &Statement, shown: ShownSql) -> String {
     match shown {
         ShownSql::WithoutValues => format!("sql={:?}", without_values(sql)),
@@ -121,8 +123,9 @@ pub(in crate::db) fn without_values(sql: &str) -> String {
     joined(masked(sql)).trim().to_owned()
 }
 
-/// The tokens without comments, texts and blobs. SQLite takes an unknown name in double quotes for
-/// a text, so such a token stays only where it must be a name.
+/// Returns the tokens with comments removed, and with string and blob literals masked. SQLite
+/// treats an unknown name in double quotes as a string, so such a token is kept only where it must
+/// be a name.
 fn masked(sql: &str) -> impl Iterator<Item = &str> {
     let (mut tokens, mut before) = (Tokens::of(sql).peekable(), [None::<Token<'_>>; 2]);
     std::iter::from_fn(move || {
@@ -156,12 +159,12 @@ fn literal(value: &Value) -> String {
     }
 }
 
-/// Enough of a text for [`joined`] to notice that it is too long.
+/// Returns a prefix of the text that is long enough for [`joined`] to notice if it is too long.
 pub(in crate::db) fn head(text: &str) -> &str {
     &text[..text.floor_char_boundary(2 * TEXT_BYTES_MAX)]
 }
 
-/// Joins the first pieces, and marks a cut with three dots.
+/// Concatenates the pieces up to the length limit, and appends three dots if they were truncated.
 fn joined(pieces: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let mut text = String::new();
     for piece in pieces {

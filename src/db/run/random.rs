@@ -1,9 +1,10 @@
-//! Repeatable `random()` and `randomblob()`, for SQL that runs more than once: entries of format 1,
-//! and writes to a standalone file. The leader's draft has SQLite's own functions.
+//! Repeatable `random()` and `randomblob()`, for SQL that runs more than once: log entries of
+//! format 1, which hold SQL, and writes to a standalone file. Ordinary writes run once, on the
+//! leader, and use SQLite's own functions.
 //!
 //! The generator is SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number
-//! generators", OOPSLA 2014), reseeded from each request's stamp. A value depends only on that seed
-//! and the number of earlier draws. Never use these values for secrets.
+//! generators", OOPSLA 2014), reseeded from each request's `Stamp`. A value depends only on that
+//! seed and the number of earlier draws. Never use these values for secrets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use rusqlite::{Connection, Error, Result, ffi};
 /// The increment of SplitMix64: the odd integer nearest to 2^64 divided by the golden ratio.
 const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The state shared between the overridden SQL functions and the applier.
+/// The state shared between the overridden SQL functions and the code that runs requests.
 #[derive(Default)]
 pub(in crate::db) struct SeededRandom {
     state: AtomicU64,

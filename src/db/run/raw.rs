@@ -1,4 +1,5 @@
-//! Safe wrappers for the few SQLite calls that `rusqlite` does not wrap.
+//! Safe wrappers for the few SQLite calls that `rusqlite` does not wrap. The functions named
+//! `quorlite_*` are additions that are compiled with SQLite.
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
@@ -13,7 +14,7 @@ use rusqlite::{Connection, Result, ffi};
 use super::vfs::JULIAN_EPOCH_MILLISECONDS;
 use crate::db::query::clock;
 
-/// The heap that the loaded schema takes.
+/// The heap memory used by the loaded schema.
 pub(in crate::db) fn schema_bytes(connection: &Connection) -> u64 {
     let (what, mut bytes, mut peak) = (ffi::SQLITE_DBSTATUS_SCHEMA_USED, 0, 0);
     // SAFETY: the connection is borrowed, and the call only writes the two numbers.
@@ -21,7 +22,7 @@ pub(in crate::db) fn schema_bytes(connection: &Connection) -> u64 {
     bytes.unsigned_abs().into()
 }
 
-/// The clock of the VFS of read connections.
+/// The `xCurrentTimeInt64` method of the VFS of read connections.
 pub(in crate::db) unsafe extern "C" fn time_of_query(
     _: *mut ffi::sqlite3_vfs,
     time: *mut ffi::sqlite3_int64,
@@ -41,7 +42,7 @@ pub(in crate::db) fn set_last_insert_rowid(connection: &Connection, row_id: i64)
 /// Makes `changes()` return `count` until the next statement that counts its rows.
 pub(in crate::db) fn set_changes(connection: &Connection, count: u64) {
     unsafe extern "C" {
-        /// It is in `scripts/sqlite.c`.
+        /// Defined in `scripts/sqlite.c`.
         fn quorlite_set_changes(handle: *mut ffi::sqlite3, count: u64);
     }
     // SAFETY: as above.
@@ -51,19 +52,20 @@ pub(in crate::db) fn set_changes(connection: &Connection, count: u64) {
 /// Lowers the limit of the page cache, or with `None` restores the limit of `PRAGMA cache_size`.
 pub(super) fn limit_cache(connection: &Connection, kib: Option<u16>) {
     unsafe extern "C" {
-        /// It is in `scripts/sqlite.c`.
+        /// Defined in `scripts/sqlite.c`.
         fn quorlite_limit_cache(handle: *mut ffi::sqlite3, kib: c_int);
     }
     // SAFETY: as above.
     unsafe { quorlite_limit_cache(connection.handle(), kib.unwrap_or(0).into()) }
 }
 
-/// Converts a real with the rounding of SQLite's parser. Returns `None` for a very long one.
+/// Parses a real number with the rounding of SQLite's parser. Returns `None` if the text is very
+/// long.
 pub(super) fn read_real(number: &[u8]) -> Option<f64> {
-    /// Dumps write at most half as many.
+    /// Dumps write numbers of at most half this length.
     const BYTES_MAX: usize = 63;
     unsafe extern "C" {
-        /// It is in `scripts/sqlite.c`.
+        /// Defined in `scripts/sqlite.c`.
         fn quorlite_read_real(text: *const c_char) -> f64;
     }
     let mut text = [0_u8; BYTES_MAX + 1];
@@ -73,7 +75,8 @@ pub(super) fn read_real(number: &[u8]) -> Option<f64> {
 }
 
 /// Maps the columns in the current row of the newest statement with this `sql`. `read` gets each
-/// UTF-16 text, and whether it is big-endian. A text that `rusqlite` has read is no longer UTF-16.
+/// UTF-16 text, and whether it is big-endian. Other columns yield `None`, and so does a text that
+/// `rusqlite` has already read, because reading converts it to UTF-8.
 pub(in crate::db) fn utf16_texts<T>(
     connection: &Connection,
     sql: &str,
@@ -114,8 +117,8 @@ pub(in crate::db) fn forget_pages(connection: &Connection) {
     unsafe { ffi::sqlite3_db_release_memory(connection.handle()) };
 }
 
-/// Gives each unknown collation an order in which all texts are equal. The wrapper of `rusqlite`
-/// panics on a name that is not UTF-8.
+/// Defines each unknown collation as one in which all texts are equal. The wrapper in `rusqlite` is
+/// not used, because it panics on a name that is not UTF-8.
 pub(in crate::db) fn stub_collations(connection: &Connection) {
     type Text = *const c_void;
     extern "C" fn equal(_: *mut c_void, _: c_int, _: Text, _: c_int, _: Text) -> c_int {
@@ -139,7 +142,7 @@ pub(super) fn forbid_extensions(connection: &Connection) {
     assert_eq!(code, ffi::SQLITE_OK, "an open connection takes a flag");
 }
 
-/// Loads a library that the operator has named.
+/// Loads an extension library that the operator has configured.
 pub(super) fn load_extension(connection: &Connection, path: &Path) -> Result<()> {
     // SAFETY: the operator vouches for the library. No user SQL runs while loading is enabled.
     let loaded = unsafe {

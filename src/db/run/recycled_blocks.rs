@@ -1,8 +1,9 @@
-//! Lets the writer thread reuse the larger blocks that SQLite has just freed.
+//! A small free list that lets the writer thread reuse the larger blocks that SQLite has just
+//! freed. The allocator wrapper in `heap` calls it.
 //!
 //! A statement with a trigger allocates a journal buffer of 64 KiB and often a temporary table, and
-//! frees them again. Malloc has a fast path only for blocks up to 1 KiB. For larger ones it takes a
-//! lock that client threads may hold, and returns memory that is not in the processor's cache.
+//! frees them again. Malloc has a fast path only for blocks up to 1 KiB. For larger blocks it takes
+//! a lock that client threads may hold, and returns memory that is not in the processor's cache.
 
 use std::ffi::{c_int, c_void};
 use std::ops::RangeInclusive;
@@ -10,10 +11,11 @@ use std::ops::RangeInclusive;
 /// The sizes that are kept: from the end of malloc's fast path to a statement journal's buffer.
 const SIZES: RangeInclusive<c_int> = 1024..=(65 << 10);
 
-/// More than a statement with a temporary table needs.
+/// The maximum number of kept blocks, which is more than a statement with a temporary table needs.
 const BLOCKS_MAX: usize = 12;
 
-/// One journal buffer and a dozen pages. No job is charged for it, so it must be small.
+/// The size limit of the list: one journal buffer and a dozen pages. It is not charged to the
+/// memory budget, so it must be small.
 const BYTES_MAX: c_int = 128 << 10;
 
 /// Freed blocks with their sizes, oldest first.

@@ -1,4 +1,4 @@
-//! The operator REGEXP and the function `regexpi()`, as the `sqlite3` shell has them.
+//! The operator REGEXP and the function `regexpi()`, compatible with those of the `sqlite3` shell.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use rusqlite::{Connection, Error, Result};
 
 use super::search::{self, PURE};
 
-/// Maximum size of a compiled pattern. Nothing can interrupt a match, and its time is this size
-/// times the length of the text.
+/// Maximum size of a compiled pattern. A match cannot be interrupted, and its time is proportional
+/// to this size times the length of the text.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn install(connection: &Connection) -> Result<()> {

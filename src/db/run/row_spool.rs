@@ -1,16 +1,19 @@
-//! Rows in a temporary file. A transaction cannot wait for a slow client, because writes wait for it.
+//! Stores result rows in a temporary file when they are too many for memory.
 //!
-//! Each value is its type (1 byte), its length (4 bytes) and its bytes.
+//! A session's transaction cannot stream rows at the pace of a slow client, because other writes
+//! wait for that transaction. The rows are spooled instead, and sent afterwards.
+//!
+//! Each value is stored as its type (1 byte), its length (4 bytes) and its bytes.
 
 use std::io::{self, BufReader, Read as _, Write as _};
 
 use super::outcome::{Cell, Row};
 use crate::storage::checked_file::CheckedFile;
 
-/// Ends a query without an end long before a usual disk is full.
+/// The size limit, which stops an endless query long before a typical disk is full.
 const BYTES_MAX: u64 = 4 << 30;
 
-/// Each write to the file computes the checksums of whole blocks.
+/// Writes are buffered, because each write to the file computes the checksums of whole blocks.
 const BUFFER_BYTES: usize = 16 << 10;
 
 const NULL: u8 = 0;
@@ -22,7 +25,7 @@ const BLOB: u8 = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct RowSpool {
     file: CheckedFile,
-    /// What follows the file's bytes.
+    /// Buffered bytes that follow those in the file.
     unwritten: Vec<u8>,
     columns: usize,
     rows: u64,
@@ -70,7 +73,7 @@ impl RowSpool {
         self.file.write_all(bytes)
     }
 
-    /// Gives `take` each row, until it returns false.
+    /// Calls `visit` with each row, until it returns false.
     pub(crate) fn read(&self, take: &mut dyn FnMut(&dyn Row) -> bool) -> io::Result<()> {
         let all = self.file.reader().chain(self.unwritten.as_slice());
         let mut from = BufReader::with_capacity(BUFFER_BYTES, all);

@@ -1,4 +1,8 @@
-//! Sinks for the rows of a running statement. Rows are copied only if they must be buffered.
+//! Sinks for the rows of a running statement.
+//!
+//! The executor passes each row to a `RowSink` while the row is still borrowed from SQLite. Queries
+//! stream their rows without a copy. Writes must keep theirs until the outcome is known, and use
+//! `RowBuffer`, which copies the rows and charges them to the memory budget.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -15,7 +19,7 @@ const BUFFER_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Memory overhead per buffered value.
 const VALUE_BYTES: usize = size_of::<Value>();
 
-/// What malloc adds to a text or a blob.
+/// The bytes that malloc adds to a text or a blob.
 const ALLOCATION_BYTES: usize = 16;
 
 /// Why a sink accepts no more rows.
@@ -30,7 +34,8 @@ pub(in crate::db) enum SinkError {
 }
 
 impl SinkError {
-    /// A write runs to its end without its rows, so its error must say that it has.
+    /// Adapts the error to a write. A write runs to its end even if its rows are refused, so it
+    /// needs `TooLarge`, whose message reports whether the change was made.
     pub(super) fn of_write(self) -> Self {
         if self == Self::Short(MemoryShortage::ExceedsLimit) {
             Self::TooLarge(buffer_bytes_max())
@@ -40,7 +45,8 @@ impl SinkError {
     }
 }
 
-/// SQLite keeps the rows of RETURNING too, so the rows get only a part of a job's memory.
+/// The limit for buffered rows. They get only a third of a request's memory, because SQLite keeps
+/// its own copy of the rows of RETURNING.
 fn buffer_bytes_max() -> u64 {
     BUFFER_BYTES_MAX.min(memory::work().size_for_one() / 3)
 }
@@ -57,7 +63,7 @@ pub(in crate::db) trait RowSink {
     fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError>;
 }
 
-/// Leading columns that are fetched only once, although sinks first measure and then encode them.
+/// The number of leading columns that are cached, because sinks first measure and then encode them.
 const KEPT_COLUMNS: usize = 16;
 
 /// A row borrowed from SQLite.
@@ -106,7 +112,7 @@ impl<'r, 's> FetchedRow<'r, 's> {
         sink.row(&Self { row, kept, columns: 1, payload_bytes: 0 })
     }
 
-    /// About the bytes of its JSON, with 8 for the overhead of each value.
+    /// The approximate size of the row as JSON, with 8 bytes of overhead for each value.
     pub(in crate::db) fn encoded_bytes(&self) -> u64 {
         (self.payload_bytes + self.columns * size_of::<u64>()) as u64
     }
@@ -153,7 +159,8 @@ impl RowBuffer {
         Self { rows: Rows::default(), bytes: before, before, charged: 0 }
     }
 
-    /// Adds to `texts` the stored bytes of each text with U+FFFD in `row`, which was buffered last.
+    /// Saves in `texts` the original bytes of each text that contains U+FFFD, and so may be invalid
+    /// UTF-8. `row` must be the row that was buffered last.
     pub(super) fn keep_stored_texts(
         &mut self,
         row: &FetchedRow<'_, '_>,
@@ -165,7 +172,7 @@ impl RowBuffer {
                 && text.contains(char::REPLACEMENT_CHARACTER)
                 && let Some(bytes) = row.text_bytes(column)
             {
-                // A map takes about as much for an entry as two values.
+                // A map entry needs about as much memory as two values.
                 self.make_room(2, bytes.len())?;
                 texts.insert(first + column, bytes.to_vec());
             }
@@ -191,7 +198,8 @@ impl RowBuffer {
         Ok(())
     }
 
-    /// The caller charges the rows anew if it keeps them.
+    /// Returns the rows and refunds their memory. The caller must charge them again if it keeps
+    /// them.
     pub(in crate::db) fn into_rows(mut self) -> Rows {
         std::mem::take(&mut self.rows)
     }
@@ -230,7 +238,8 @@ fn owned(cell: Cell<'_>) -> Value {
     }
 }
 
-/// Builds the error message for a result that is too large. `rest` says what follows from that.
+/// Builds the error message for a result that is too large. `rest` is the consequence or advice
+/// that ends the message.
 pub(super) fn too_large(bytes_max: u64, rest: &str) -> String {
     let limit = match bytes_max {
         bytes if bytes % (1 << 20) == 0 => format!("{} MiB", bytes >> 20),

@@ -1,8 +1,11 @@
-//! Summarises the schema for the authorizer, and limits its size, because every read loads it.
+//! Summarises the schema for the authorizer, and limits the schema's size, because every read
+//! connection loads it into memory.
 //!
-//! Virtual tables keep their data in shadow tables, and a write to one corrupts them. SQLite's
-//! defensive mode would prevent that, but it goes by name alone. It also locks `docs_content`
-//! beside `fts5(content='docs_content')`.
+//! The authorizer cannot run queries, so it gets the facts that it needs from a `SchemaSummary`.
+//! The main one is the set of shadow tables, in which virtual tables keep their data and which a
+//! direct write would corrupt. SQLite's defensive mode would prevent such writes, but it judges by
+//! name alone. It would therefore also lock the user's table `docs_content` next to
+//! `fts5(content='docs_content')`.
 
 use std::collections::BTreeSet;
 
@@ -28,8 +31,9 @@ pub(in crate::db) struct SchemaSummary {
     pub(super) has_like_in_index: bool,
     /// Whether a foreign key may be checked only at the commit.
     pub(super) has_deferred_keys: bool,
+    /// The names of the tables of idempotency keys.
     pub(super) key_tables: Vec<&'static str>,
-    /// In lower case.
+    /// The names of the shadow tables, in lower case.
     shadows: BTreeSet<String>,
 }
 
@@ -97,7 +101,8 @@ fn has_like_in_index(connection: &Connection) -> Result<bool> {
     connection.prepare(sql)?.query_map([], has_like)?.try_fold(false, |any, one| Ok(any || one?))
 }
 
-/// Asks SQLite, which asks the module of the table's prefix.
+/// Whether SQLite regards the table as a shadow table. SQLite consults the module of the virtual
+/// table whose name is the prefix.
 fn is_named_as_shadow(connection: &Connection, table: &str) -> Result<bool> {
     let mut is_shadow = false;
     connection.pragma(Some("main"), "table_list", table, |row| {
@@ -107,7 +112,7 @@ fn is_named_as_shadow(connection: &Connection, table: &str) -> Result<bool> {
     Ok(is_shadow)
 }
 
-/// A schema that reads could not hold.
+/// The error for a schema that is too large for the memory of a read connection.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{MEMORY_LIMIT}: every read holds the schema, which would take {bytes} bytes, and {bytes_max} \
@@ -121,14 +126,14 @@ pub(crate) struct LargeSchema {
 /// The size of a schema.
 #[derive(Clone, Copy, Default)]
 pub(in crate::db) struct SchemaSize {
-    /// Its memory. That also grows a little as statements use it.
+    /// The memory used by the loaded schema, which also grows a little as statements use it.
     bytes: u64,
-    /// The length of its SQL, without SQLite's own tables.
+    /// The length of the schema's SQL, without SQLite's own tables.
     text_bytes: i64,
 }
 
 impl SchemaSize {
-    /// Loads and measures the schema. Under a large budget it does nothing.
+    /// Loads and measures the schema. With a large memory budget, it skips this and returns zeros.
     pub(in crate::db) fn of(connection: &Connection) -> Result<Self> {
         if !memory::shares().is_small() {
             return Ok(Self::default());
@@ -139,7 +144,8 @@ impl SchemaSize {
         Ok(Self { bytes: raw::schema_bytes(connection), text_bytes })
     }
 
-    /// Refuses a schema that has grown beyond the limit. One that is too large already may stay.
+    /// Refuses a schema that has grown beyond the limit. An oversized schema is accepted if its SQL
+    /// has not grown.
     pub(in crate::db) fn admit(self, before: Self, bytes_max: u64) -> Result<(), LargeSchema> {
         if self.bytes > bytes_max && self.text_bytes > before.text_bytes {
             return Err(LargeSchema { bytes: self.bytes, bytes_max });

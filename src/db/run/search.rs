@@ -47,7 +47,8 @@ impl ToSql for Replaced {
 }
 
 /// Overrides the built-in functions. Results are limited to `bytes_max` bytes. With `keeps_type`,
-/// an empty pattern gives the first argument back as it is, as in entries of format 1.
+/// an empty pattern returns the first argument without converting it to text, as log entries of
+/// format 1 require.
 pub(super) fn install(connection: &Connection, bytes_max: usize, keeps_type: bool) -> Result<()> {
     connection.create_scalar_function("instr", 2, PURE, |context| {
         let are_blobs = (0..2).all(|at| matches!(context.get_raw(at), ValueRef::Blob(_)));

@@ -1,6 +1,12 @@
-//! `generate_series(START, STOP, STEP)` of the `sqlite3` shell (SQLite: series.html).
+//! The table-valued function `generate_series(START, STOP, STEP)`, compatible with that of the
+//! `sqlite3` shell (SQLite: series.html).
 //!
-//! rusqlite's module of this name differs: it has no rows for `(10, 1, -1)`, and it overflows.
+//! The module of this name in rusqlite is not used, because it returns no rows for `(10, 1, -1)`,
+//! and it overflows.
+//!
+//! `best_index` passes the arguments, any bounds on `value` and the OFFSET to the cursor, which
+//! computes the first row and the row count directly. The plan's index string has one letter for
+//! each such input, and its index number gives the order of the rows.
 
 #![allow(unsafe_code, reason = "rusqlite's traits demand that SQLite's struct comes first")]
 
@@ -17,10 +23,11 @@ use rusqlite::{Connection, Error, Result, ffi};
 /// Where a series without STOP ends.
 const DEFAULT_STOP: i64 = 0xffff_ffff;
 
-/// A bound beyond this is as good as an infinite one, and sums of it cannot overflow.
+/// Real bounds are clamped to this. It exceeds every 64-bit integer, and sums of it cannot
+/// overflow.
 const BOUND_MAX: f64 = 1e20;
 
-/// The number of a plan is the sign of the order that it promises, or 0.
+/// A plan's index number is the sign of the order that it promises, or 0 for no order.
 const ASCENDING: c_int = 1;
 const DESCENDING: c_int = -1;
 
@@ -31,7 +38,8 @@ pub(super) fn install(connection: &Connection) -> Result<()> {
     connection.create_module(c"generate_series", &MODULE, None::<()>)
 }
 
-/// What a value means that SQLite hands to the cursor. The text of a plan has a letter for each.
+/// The meaning of a value that SQLite passes to the cursor. A plan's index string has one letter
+/// for each value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SeriesInput {
     Start,
@@ -58,7 +66,7 @@ impl SeriesInput {
         Self::Offset,
     ];
 
-    /// The rowid, which is column -1, is the value too.
+    /// Classifies a constraint. The rowid, which is column -1, is an alias of `value`.
     fn of(constraint: &IndexConstraint<'_>) -> Option<Self> {
         use IndexConstraintOp as Op;
         Some(match (constraint.column(), constraint.operator()) {
@@ -142,7 +150,7 @@ unsafe impl VTab<'_> for SeriesTable {
         used.retain(|(_, input)| *input != SeriesInput::Offset || may_skip && unusable.is_empty());
         let (places, used): (Vec<usize>, Vec<SeriesInput>) = used.into_iter().unzip();
         let has_start = used.iter().any(|input| input.gives_start());
-        // The input comes from a table that this plan reads later.
+        // Reject the plan, because an input comes from a table that it reads later.
         if unusable
             .iter()
             .any(|it| it.is_argument() && !used.contains(it) || it.gives_start() && !has_start)
@@ -159,7 +167,7 @@ unsafe impl VTab<'_> for SeriesTable {
         }
         plan.set_idx_str(&used.iter().map(|input| input.letter()).collect::<String>());
         plan.set_idx_num(order);
-        // No two values are equal, so further terms change nothing.
+        // No two values are equal, so further ORDER BY terms change nothing.
         plan.set_order_by_consumed(order != 0);
         if used.iter().any(|input| input.gives_end()) {
             plan.set_estimated_cost(1.0);
@@ -180,7 +188,8 @@ struct Cursor {
     series: SeriesRows,
 }
 
-/// The rows that are left. The distance between two of them needs more than 64 bits.
+/// The remaining rows. The fields are `i128`, because the distance between two rows may need more
+/// than 64 bits.
 #[derive(Default)]
 struct SeriesRows {
     /// START, STOP and STEP, for the hidden columns.
@@ -209,7 +218,7 @@ impl SeriesRows {
                 SeriesInput::Offset => offset = floor.max(0),
             }
         }
-        // Without STEP, a bound takes the place of an absent argument.
+        // Without STEP, a bound on `value` replaces an absent START or STOP.
         let has_end = inputs.iter().any(|(input, _)| input.gives_end());
         let arguments = [
             start.unwrap_or(if step.is_none() { i64::MIN } else { 0 }),
@@ -273,7 +282,7 @@ fn neighbours(value: ValueRef<'_>) -> Option<(i128, i128)> {
     })
 }
 
-/// The value of a text that is a number, but no integer of 64 bits.
+/// Parses a text that is a number, but not a 64-bit integer.
 fn real_in(text: &[u8]) -> Option<f64> {
     let text = str::from_utf8(text.trim_ascii()).ok()?;
     // Rust also reads "inf" and "nan".

@@ -1,4 +1,9 @@
-//! Runs a session's step on a connection, which is a reader or the draft.
+//! Runs one step (statement) of a session, on a read connection or in the draft (the leader's
+//! copy-on-write overlay for writes).
+//!
+//! A session behaves like one SQLite connection, but owns none. Its pragmas and change counters are
+//! kept in a `SessionContext`. They are applied to the borrowed connection before a step, and read
+//! back afterwards.
 
 use std::cell::Cell;
 use std::io;
@@ -21,14 +26,14 @@ use crate::db::sql::pragmas;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::temporary_vfs;
 
-/// The size of a request's results, and the limits of its reads.
+/// The size of a request's results so far, and the limits on its reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ResultBudget {
-    /// The bytes of its rows so far.
+    /// The bytes of the request's rows so far.
     pub(crate) bytes: u64,
     /// The limit for the rows of one read; 0 means none.
     pub(crate) read_bytes_max: u64,
-    /// The limit of a read that runs in the draft; 0 means none.
+    /// The instruction limit of a read that runs in the draft; 0 means none.
     pub(crate) read_instructions_max: u64,
     /// Whether the rows of a query may go to a file when they are too many for memory.
     pub(crate) may_spool: bool,
@@ -117,8 +122,8 @@ impl Executor<'_> {
         })
     }
 
-    /// Runs statements of one class with the session's counters, and brings those up to date.
-    /// Returns how many rows the last has changed.
+    /// Runs statements of one class with the session's counters, and updates the counters in
+    /// `context`. Returns how many rows the last statement has changed.
     pub(in crate::db) fn with_counters(
         &self,
         class: StatementClass,
@@ -142,7 +147,7 @@ impl Executor<'_> {
         context.pragmas.extend(self.authorizer.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();
-        // A statement that fails on its way sets the counts too.
+        // A statement that fails while running also sets the counts.
         let has_failed = result.is_err() && self.authorizer.has_run.take() && class.changes_rows();
         if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
@@ -175,7 +180,7 @@ impl Executor<'_> {
     }
 }
 
-/// Buffers the rows if the step wants them.
+/// Buffers a step's rows if the client wants them, and spools a large result to a temporary file.
 struct StepSink<'s> {
     buffer: RowBuffer,
     stored_texts: StoredTexts,

@@ -1,8 +1,10 @@
-//! Lets one of SQLite's checkpoints copy the WAL in slices, with other work in between.
+//! Splits an SQLite checkpoint into slices, so that other work can run in between.
 //!
-//! SQLite reads a frame, writes its page, and records its progress only at the end. So the VFS ends
-//! an attempt after some pages with `SQLITE_BUSY`, which SQLite takes for a reader in the way. The
-//! next attempt skips the frames that are done. SQLite's locks protect each attempt as usual.
+//! SQLite copies the WAL by reading a frame and writing its page, and records its progress only at
+//! the end. To end a slice, the VFS fails the next WAL read with `SQLITE_BUSY`, which SQLite treats
+//! as a reader blocking the checkpoint. The next attempt starts from the beginning, and the VFS
+//! skips the reads and writes of frames that are already copied. SQLite's locks protect each
+//! attempt as usual.
 
 use std::cell::RefCell;
 
@@ -20,11 +22,12 @@ pub(in crate::db) struct SlicedCheckpoint {
     /// Pages that this attempt may still copy.
     left: usize,
     is_copying: bool,
+    /// Whether the last read was skipped, so that the following write must be skipped too.
     skips_write: bool,
     is_cut: bool,
 }
 
-/// What becomes of a read of the WAL.
+/// How the VFS handles a read of the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FrameRead {
     Allowed,
@@ -33,8 +36,8 @@ pub(super) enum FrameRead {
 }
 
 impl SlicedCheckpoint {
-    /// Runs a checkpoint that copies `pages` at most. Also returns whether that limit has ended it.
-    /// After an error, the progress is unknown and must be dropped.
+    /// Runs a checkpoint that copies at most `pages` pages. Also returns whether that limit stopped
+    /// it. After an error, the progress is unknown and must be dropped.
     pub(in crate::db) fn attempt<T>(
         &mut self,
         pages: usize,
@@ -71,12 +74,12 @@ impl SlicedCheckpoint {
     }
 }
 
-/// Records that SQLite begins or ends to copy. Its other reads of the WAL are left alone.
+/// Records that SQLite starts or stops copying frames. Its other reads of the WAL are not affected.
 pub(super) fn set_copying(is_copying: bool) {
     ACTIVE.with_borrow_mut(|active| active.iter_mut().for_each(|it| it.is_copying = is_copying));
 }
 
-/// Decides about a read of `length` bytes of the WAL.
+/// Decides how to handle a read of `length` bytes of the WAL.
 pub(super) fn before_read(offset: u64, length: usize) -> FrameRead {
     ACTIVE.with_borrow_mut(|active| {
         let frame = u32::try_from(offset / (length + FRAME_HEADER_BYTES) as u64);

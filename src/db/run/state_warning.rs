@@ -1,8 +1,9 @@
 //! Warnings about connection state that a request relies on, and that the server may not have.
 //!
-//! Many clients have no lasting connection: each of their requests starts without the counters,
+//! Many clients have no persistent connection: each of their requests starts without the counters,
 //! settings and temporary objects of the previous one. SQLite reports nothing when a statement
-//! misses them, so the engine records the fact and the API passes it on.
+//! depends on such lost state, so the engine records a warning and the API returns it to the
+//! client.
 
 use rusqlite::hooks::{AuthAction, AuthContext};
 
@@ -16,11 +17,12 @@ pub(crate) enum StateWarning {
     EarlierCounter,
     /// A statement has read 0 from a counter that its request or session has not set.
     UnsetCounter,
-    /// A temporary object or a setting ends before a statement has used it.
+    /// A temporary object or a setting was discarded before any statement used it.
     UnusedState,
-    /// The same for `PRAGMA foreign_keys=OFF` in a session.
+    /// A session has ended before any statement used its `PRAGMA foreign_keys=OFF`.
     UnusedKeysOff,
-    /// A statement has run without foreign keys, because its client may have sent that pragma.
+    /// A statement has run without foreign keys, because its client may have sent that pragma
+    /// earlier.
     SkippedKeyActions,
     /// A session that has not turned foreign keys on itself has dropped a parent table.
     DropWithoutKeyActions,

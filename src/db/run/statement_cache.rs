@@ -1,8 +1,9 @@
-//! A connection that caches the compiled statements of user SQL.
+//! A connection that caches the compiled statements of user SQL, evicting the least recently used.
 //!
-//! The cache of `rusqlite` clears a statement's parameters after each use. SQLite then compiles it
-//! anew if its plan may depend on a value, as that of `WHERE customer = ?` does. Here small values
-//! stay until the next use replaces them, and SQLite compiles again only if they matter.
+//! The cache of `rusqlite` clears a statement's parameters after each use. SQLite then recompiles
+//! the statement if its plan may depend on a value, as the plan of `WHERE customer = ?` does. Here
+//! small values stay bound until the next use replaces them, and SQLite recompiles only if they
+//! matter.
 
 #![allow(unsafe_code, reason = "a statement borrows the connection that owns it")]
 
@@ -19,18 +20,21 @@ use crate::db::locks::LockView;
 
 /// Field order matters: the statements must drop before the connection.
 pub(in crate::db) struct CachingConnection {
-    /// The one that was used last is at the end.
+    /// The cached statements with their SQL. The most recently used is last.
     statements: RefCell<Vec<(Box<str>, Statement<'static>)>>,
     statements_max: usize,
-    /// It is never cloned. It only gives the connection an address that stays valid.
+    /// The `Rc` is never cloned. It only gives the connection a stable address.
     connection: Rc<Connection>,
     pub(in crate::db) locks: LockView,
+    /// Tracks the table of idempotency keys while an SQL dump is loaded.
     pub(in crate::db) dump: Cell<DumpProgress>,
-    /// `None` for a standalone file, which has no log, and for SQL from the log.
+    /// The replacement for `PRAGMA data_version`. `None` for a standalone file, which has no log,
+    /// and when replaying SQL from the log.
     pub(in crate::db) data_version: Option<Arc<DataVersion>>,
 }
 
-// SAFETY: a connection may move between threads, and all that refers to this one moves with it.
+// SAFETY: a connection may move between threads, and everything that refers to it moves with this
+// struct.
 unsafe impl Send for CachingConnection {}
 
 impl CachingConnection {
@@ -51,9 +55,9 @@ impl CachingConnection {
         self.data_version.insert(version).install(&self.connection)
     }
 
-    /// Passes the compiled form of `sql` to `work`, which returns whether to keep it. The
-    /// parameters may still have their last values, so `work` must bind each one before it runs the
-    /// statement.
+    /// Passes the compiled form of `sql` to `work`, which returns its result and whether to cache
+    /// the statement. The parameters may still have their last values, so `work` must bind each one
+    /// before it runs the statement.
     pub(in crate::db) fn with_compiled<T>(
         &self,
         sql: &str,
@@ -66,7 +70,7 @@ impl CachingConnection {
             None => (sql.into(), self.compile(sql)?),
         };
         let (result, keeps) = work(&mut compiled);
-        // Only short texts come here, but `SELECT ?250000` takes memory for every parameter.
+        // Only short texts get here, but `SELECT ?250000` still needs memory for every parameter.
         let is_small = compiled.parameter_count() <= sql.len();
         if keeps && is_small && (position.is_some() || !hiding::may_have_plain_name(sql)) {
             let mut statements = self.statements.borrow_mut();
@@ -93,7 +97,7 @@ impl CachingConnection {
         self.connection.flush_prepared_statement_cache();
     }
 
-    /// Returns the connection for a call that needs it alone, such as setting a hook.
+    /// Clears the cache and returns the connection mutably, for a call such as setting a hook.
     pub(in crate::db) fn exclusively(&mut self) -> &mut Connection {
         self.statements.get_mut().clear();
         Rc::get_mut(&mut self.connection).expect("it is never cloned")

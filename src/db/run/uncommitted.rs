@@ -1,5 +1,8 @@
-//! Tracks the writes of a request's own transaction, so that none is reported as done after the
-//! node has rolled it back.
+//! Tracks the writes in a transaction that a request has opened itself, with BEGIN or SAVEPOINT.
+//!
+//! If the node rolls that transaction back, for example at a resource limit, the results of those
+//! writes are turned into errors, so that none is reported as successful. A *text* is one SQL
+//! string of the request.
 
 use super::outcome::{Outcome, StatementResult};
 
@@ -9,7 +12,7 @@ pub(in crate::db) struct UncommittedWrites {
     text: usize,
     /// The texts that have written in the open transaction.
     writers: Vec<usize>,
-    /// Whether a limit has ended that transaction.
+    /// Whether a resource limit has ended the transaction.
     pub(in crate::db) is_aborted: bool,
 }
 
@@ -29,7 +32,7 @@ impl UncommittedWrites {
         self.text += 1;
     }
 
-    /// Turns the successes of those writes into errors.
+    /// Replaces the successful outcomes of the uncommitted writes with an error.
     pub(in crate::db) fn fail(&self, outcomes: &mut [Outcome], message: &str) {
         for position in &self.writers {
             let result = &mut outcomes[*position].result;

@@ -1,4 +1,8 @@
-//! The work that this thread does. The released types of a request can get no field for it.
+//! The operation (`RunningWork`) that the current thread is performing.
+//!
+//! Code deep in the engine, such as SQLite's progress handler, uses this to check whether its
+//! operation has been killed. It is a thread-local because the request types are public API and
+//! cannot gain a field for it.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -8,7 +12,7 @@ use super::work::{RunningWork, WorkPhase};
 use crate::db::run::query_log;
 use crate::util::streams;
 
-/// `None` stands for the node's own SQL, which nobody can end.
+/// `None` represents the node's own SQL, which cannot be killed.
 pub(crate) type CurrentWork = Option<Arc<RunningWork>>;
 
 thread_local! {
@@ -27,7 +31,7 @@ pub(crate) fn with_current<T>(look: impl FnOnce(&RunningWork) -> T) -> Option<T>
     CURRENT.with_borrow(|work| work.as_deref().map(look))
 }
 
-/// Says whose request the write connection runs from now on.
+/// Switches the writer thread to another request, and updates the phases of the old and new work.
 pub(crate) fn write_for(work: CurrentWork) {
     let change = |from, to| {
         with_current(|work| {
@@ -57,13 +61,13 @@ pub(crate) fn refusal() -> Option<String> {
     with_current(RunningWork::refusal).flatten()
 }
 
-/// Tells any thread whether this thread's work may go on.
+/// Returns a check, callable from any thread, that is true until this thread's work is killed.
 pub(crate) fn goes_on() -> impl Fn() -> bool + Send + Sync {
     let work = current();
     move || !work.as_ref().is_some_and(|work| work.is_killed())
 }
 
-/// Reads an upload until this thread's work is killed.
+/// Wraps an upload so that reading it fails once this thread's work is killed.
 pub(crate) fn receiving(upload: &mut dyn Read) -> impl Read {
     streams::from_fn(move |buffer| {
         with_current(|work| work.facts().phase = WorkPhase::Receiving);

@@ -1,4 +1,11 @@
-//! All running work of a node, and which of it holds up writes.
+//! The list of a node's running operations, such as queries, writes and backups.
+//!
+//! `quorlite ps` reads the list, and `quorlite kill` finds its target in it. The list also
+//! identifies the operation that blocks other writes, so that error messages can point to it.
+//!
+//! A client may retry a request whose error it has not received, which would defeat a kill. The
+//! list therefore remembers the tags (client-chosen request ids) of recently killed requests, and
+//! kills their retries too.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -13,10 +20,12 @@ use crate::os;
 use crate::util::advice::{Advice, advice};
 use crate::util::sort;
 
-/// Consecutive requests use different parts of the list, so they do not wait for each other.
+/// The number of separately locked shards. Consecutive requests use different shards, so they do
+/// not wait for each other.
 const PARTS: usize = 32;
 
-/// Killed requests whose repeats are refused. A client repeats within a minute.
+/// How many killed requests are remembered in order to refuse their retries. A client retries
+/// within a minute.
 const KILLED_TAGS_MAX: usize = 64;
 
 type ListPart = Arc<Mutex<Vec<Arc<RunningWork>>>>;
@@ -26,13 +35,13 @@ pub(crate) struct WorkList {
     name: OnceLock<u32>,
     last_number: AtomicU64,
     parts: [ListPart; PARTS],
-    /// When the writer began to run its latest requests.
+    /// When the writer thread began to run its latest requests.
     writing_since: Mutex<Option<Instant>>,
-    /// Each with its user.
+    /// The tag and user of each recently killed request, newest first.
     killed_tags: Mutex<VecDeque<(u64, Option<String>)>>,
 }
 
-/// Keeps work in the list.
+/// A guard that keeps an operation in the list until it is dropped.
 pub(crate) struct ListedWork {
     work: Arc<RunningWork>,
     part: ListPart,
@@ -46,7 +55,7 @@ pub(crate) struct WriteBlocker {
 }
 
 impl WorkList {
-    /// The first half of its ids.
+    /// A random number that identifies this list, and forms the first half of each `WorkId`.
     pub(crate) fn name(&self) -> u32 {
         *self.name.get_or_init(|| {
             let mut bytes = [0; 4];
@@ -55,7 +64,7 @@ impl WorkList {
         })
     }
 
-    /// Lists new work, which is this thread's from now on.
+    /// Adds a new operation to the list, and makes it this thread's current work.
     pub(crate) fn begin(&self, kind: WorkKind, client: WorkClient) -> ListedWork {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let work = Arc::new(RunningWork::new(WorkId { list: self.name(), number }, kind, client));
@@ -65,8 +74,8 @@ impl WorkList {
         ListedWork { work, part }
     }
 
-    /// Like `begin`. The repeat of a killed request is killed from its start, because its client
-    /// may not have got the error.
+    /// Like `begin`, but a retry of a killed request is killed immediately, because its client may
+    /// not have received the error.
     pub(crate) fn begin_request(&self, kind: WorkKind, client: WorkClient) -> ListedWork {
         let work = self.begin(kind, client);
         if repeat_key(&work).is_some_and(|key| os::lock(&self.killed_tags).contains(&key)) {
@@ -75,11 +84,11 @@ impl WorkList {
         work
     }
 
-    /// Kills work together with its repeats.
+    /// Kills an operation together with its retries.
     pub(crate) fn kill(&self, work: &RunningWork) -> KillOutcome {
         let Some(key) = repeat_key(work) else { return work.kill() };
         let mut killed = os::lock(&self.killed_tags);
-        // The newest first, or the writer could go on to a repeat.
+        // Kill the newest first, or the writer thread could proceed to a retry.
         for repeat in self.all().iter().rev().take_while(|it| it.id.number > work.id.number) {
             if work.is_open() && repeat_key(repeat).as_ref() == Some(&key) {
                 repeat.kill();
@@ -93,7 +102,7 @@ impl WorkList {
         outcome
     }
 
-    /// The oldest comes first.
+    /// All unfinished operations, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<RunningWork>> {
         let mut all = Vec::new();
         for part in &self.parts {
@@ -121,13 +130,15 @@ impl WorkList {
         Some(WriteBlocker { work, time: os::since(since), waiting })
     }
 
-    /// Adds what is in the way to the error of a write that has waited too long.
+    /// Appends a description of the blocking operation to the error of a write that has waited too
+    /// long.
     pub(crate) fn with_blocker(&self, error: &str) -> String {
         self.blocker().map_or_else(|| error.to_owned(), |it| format!("{error}; {}", it.sentence()))
     }
 }
 
-/// A query is harmless to repeat, and a transaction stays lost by itself.
+/// The key that identifies retries of this operation. Queries have none, because they are harmless
+/// to repeat. Transactions have none, because a killed transaction stays lost anyway.
 fn repeat_key(work: &RunningWork) -> Option<(u64, Option<String>)> {
     let facts = work.facts();
     if matches!(facts.kind, WorkKind::Query | WorkKind::Transaction) {
@@ -137,7 +148,8 @@ fn repeat_key(work: &RunningWork) -> Option<(u64, Option<String>)> {
 }
 
 impl WriteBlocker {
-    /// Any user may read this, so it has no name and only the first word of the SQL.
+    /// Describes the blocker. Any user may read this, so it omits the user name and shows only the
+    /// first word of the SQL.
     pub(crate) fn text(&self) -> String {
         let sql = self.work.sql();
         let verb = Tokens::of(&sql).next().filter(|token| token.kind == Kind::Word);

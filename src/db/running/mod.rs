@@ -1,17 +1,22 @@
-//! The one list of a node's running work, for `quorlite ps` and `quorlite kill`.
+//! The registry of a node's running work, such as queries, writes and backups, for `quorlite ps`
+//! and `quorlite kill`.
+//!
+//! Each operation registers a `RunningWork`, and the thread that performs it stores that in a
+//! thread-local. A kill only sets a flag, which the operation polls, for example in SQLite's
+//! progress handler.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `work` | one piece of work, and the decision between its kill and its commit |
-//! | `current` | the work that this thread does |
-//! | `list` | all work of a node, and which of it holds up writes |
+//! | `work` | one operation, and the race between killing and committing it |
+//! | `current` | the operation that this thread is performing |
+//! | `list` | all operations of a node, and which of them blocks writes |
 //!
 //! # Invariants
 //!
-//! * **Work is killed or commits, never both.** Nothing is proposed before
+//! * **Work is killed or commits, never both.** Nothing is proposed to Raft before
 //!   [`RunningWork::begin_commit`] has succeeded.
-//! * **An id covers one commit at most**, and is never given again.
-//! * **Listing and killing never wait for the writer** or for a connection.
+//! * **An id covers one commit at most**, and is never reused.
+//! * **Listing and killing never wait for the writer thread** or for a connection.
 
 mod current;
 mod list;
@@ -26,5 +31,5 @@ pub(crate) use work::{
     KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPhase, WorkSql, killed_position,
 };
 
-/// The detail of a batch from this node's own queue.
+/// The detail text shown for a batch from this node's own write queue.
 pub(crate) const QUEUED: &str = "queued";

@@ -1,4 +1,14 @@
-//! One piece of running work. One atomic value decides whether it is killed or commits.
+//! One running operation, such as a query, a write or a backup, as `quorlite ps` shows it and
+//! `quorlite kill` stops it.
+//!
+//! A kill must report truthfully whether the operation can still take effect. A single atomic
+//! status therefore decides the race between a kill and a commit, and the first to change it wins:
+//!
+//! ```text
+//! OPEN -> IS_KILLED     kill; this is final
+//! OPEN -> COMMITTING    begin_commit; undone by cancel_commit
+//! OPEN -> OVER          finish; undone by resume
+//! ```
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
@@ -13,18 +23,18 @@ use crate::db::session::SessionStep;
 use crate::os;
 use crate::util::error_code::KILLED;
 
-/// Values of `RunningWork::fate`. Only the last is final.
+/// Values of `RunningWork::status`. Only `IS_KILLED` is final.
 const OPEN: u8 = 0;
 const COMMITTING: u8 = 1;
 const OVER: u8 = 2;
 const IS_KILLED: u8 = 3;
 
-/// In the error of a killed request with several statements, the number of one follows this.
+/// Precedes the statement number in the error of a killed request that has several statements.
 const AT_STATEMENT: &str = " at statement ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WorkId {
-    /// Random, so it differs between the nodes, and between two starts of one.
+    /// A random number, so that ids differ between nodes and between restarts of one node.
     pub(crate) list: u32,
     pub(super) number: u64,
 }
@@ -41,11 +51,11 @@ pub(crate) enum WorkKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkPhase {
-    /// On its own thread.
+    /// Running on its own thread.
     Running,
-    /// For the writer.
+    /// Waiting for the writer thread.
     Waiting,
-    /// The writer serves nobody else.
+    /// Occupying the writer thread, which serves no other request meanwhile.
     Writing,
     /// A transaction between two requests.
     Idle,
@@ -53,30 +63,32 @@ pub(crate) enum WorkPhase {
     Sending,
 }
 
-/// Whose work it is.
+/// The client that requested an operation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WorkClient {
-    /// The user whom the credentials name. Work without one belongs to everybody.
+    /// The user in the request's credentials. Work without a user belongs to everybody.
     pub(crate) user: Option<String>,
-    /// Nobody checks the password for what everybody may do.
+    /// Whether the password was checked. It is not checked for operations that everybody may
+    /// perform.
     pub(crate) is_verified: bool,
-    /// The node's own work belongs to no user.
+    /// Whether this is the node's own work, which belongs to no user.
     pub(crate) is_node: bool,
-    /// The client's own name for a request and its repeats.
+    /// An id that the client has chosen for a request and its retries.
     pub(crate) tag: Option<u64>,
 }
 
-/// Where the SQL is. The list must neither copy the SQL of a request nor keep it in memory.
+/// A weak reference to an operation's SQL. The list must neither copy the SQL of a request nor keep
+/// it in memory.
 #[derive(Clone)]
 pub(crate) enum WorkSql {
     Batch(Weak<Batch>),
     Queries(Weak<Vec<Statement>>),
     Steps(Weak<[SessionStep]>),
-    /// The beginning of a statement that is in none of those.
+    /// The beginning of a statement that is not part of a batch, queries or steps.
     Text(String),
 }
 
-/// The answer to a kill. Of several, the first in this order counts.
+/// The result of a kill. If there are several results, the first in this order is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KillOutcome {
@@ -86,21 +98,21 @@ pub(crate) enum KillOutcome {
     Over,
 }
 
-/// Ends a wait in which killed work cannot notice that it is killed.
+/// A callback that wakes the operation from a wait in which it could not notice a kill.
 type WorkWaker = Box<dyn Fn(WorkPhase) + Send>;
 
-/// What is shown of work. Its own thread and the writer lock it in turn.
+/// The displayed details of an operation. Its own thread and the writer thread both update them.
 pub(crate) struct WorkFacts {
     pub(crate) kind: WorkKind,
     pub(crate) phase: WorkPhase,
     pub(crate) client: WorkClient,
     pub(crate) sql: WorkSql,
-    /// A route, a target or a step.
+    /// Extra text to display, such as a route, a backup target or the current step.
     pub(crate) detail: String,
-    /// Since when other writes wait for it, even while the writer is free.
+    /// Since when the operation has blocked other writes, even while the writer thread is free.
     pub(crate) holds_since: Option<Instant>,
     pub(crate) waker: Option<WorkWaker>,
-    /// The statement at which it was killed, if it has several.
+    /// The position of the statement at which the operation was killed, if it has several.
     killed_at: Option<usize>,
 }
 
@@ -110,7 +122,7 @@ pub(crate) struct RunningWork {
     pub(super) logged_as: SqlSender,
     fate: AtomicU8,
     is_interrupted: AtomicBool,
-    /// The address of its latest statement. It is only compared.
+    /// The address of the latest statement. It is only compared, never dereferenced.
     statement: AtomicUsize,
     facts: Mutex<WorkFacts>,
 }
@@ -144,7 +156,8 @@ impl RunningWork {
 
     pub(crate) fn kill(&self) -> KillOutcome {
         let mut facts = self.facts();
-        // The writer lets go of the statements as soon as it sees the kill.
+        // Read the position first, because the writer thread drops the statements as soon as it
+        // sees the kill.
         let place = self.with_statement(&facts.sql, |position, count, _| (position, count));
         match self.change(OPEN, IS_KILLED) {
             COMMITTING => return KillOutcome::Committing,
@@ -155,33 +168,34 @@ impl RunningWork {
         KillOutcome::Killed
     }
 
-    /// Returns false if it is killed. Otherwise a kill comes too late from now on.
+    /// Returns false if the operation is killed. Otherwise, kills come too late from now on.
     #[must_use]
     pub(crate) fn begin_commit(&self) -> bool {
-        // The entry of a strong read changes nothing.
+        // A strong read proposes a log entry that changes nothing, so it can still be killed.
         if self.facts().kind == WorkKind::Query {
             return !self.is_killed();
         }
         self.change(OPEN, COMMITTING) != IS_KILLED
     }
 
-    /// Lets it be killed again, after a commit that has certainly had no effect.
+    /// Allows kills again, after a commit that has certainly had no effect.
     pub(crate) fn cancel_commit(&self) {
         self.change(COMMITTING, OPEN);
     }
 
-    /// Makes later kills miss it. Fails with the error for its client if one has come first.
+    /// Marks the operation as finished, so that later kills have no effect. Fails with the error
+    /// for the client if it was killed first.
     pub(crate) fn finish(&self) -> Result<(), String> {
         self.change(OPEN, OVER);
         self.refusal().map_or(Ok(()), Err)
     }
 
-    /// Takes back [`Self::finish`].
+    /// Undoes [`Self::finish`].
     pub(crate) fn resume(&self) {
         self.change(OVER, OPEN);
     }
 
-    /// Returns the earlier fate.
+    /// Changes the status if it is `from`, and returns the previous status.
     fn change(&self, from: u8, to: u8) -> u8 {
         let (Ok(was) | Err(was)) =
             self.fate.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
@@ -196,7 +210,8 @@ impl RunningWork {
         self.fate.load(Ordering::Acquire) == IS_KILLED
     }
 
-    /// Stops its statements on the write connection. Unlike killed work, it may run again later.
+    /// Stops the operation's statements on the write connection. Unlike killed work, it may run
+    /// again later.
     pub(crate) fn interrupt(&self) {
         self.is_interrupted.store(true, Ordering::Relaxed);
     }
@@ -218,7 +233,7 @@ impl RunningWork {
         self.fate.load(Ordering::Acquire) == OVER
     }
 
-    /// The error for its client, if it is killed.
+    /// The error for the client, if the operation is killed.
     pub(crate) fn refusal(&self) -> Option<String> {
         let facts = self.is_killed().then(|| self.facts())?;
         let place = facts.killed_at.map(|position| format!("{AT_STATEMENT}{}", position + 1));
@@ -243,18 +258,19 @@ impl RunningWork {
         self.statement.store(std::ptr::from_ref(statement).addr(), Ordering::Relaxed);
     }
 
-    /// Shows a statement whose memory will not last.
+    /// Displays a copy of the start of `sql`, for a statement that will not stay in memory.
     pub(crate) fn show_text(&self, sql: &str) {
         self.facts().sql = WorkSql::Text(query_log::head(sql).to_owned());
     }
 
-    /// Its latest statement, or else its first, without the values.
+    /// The latest statement, or else the first, without its values.
     pub(crate) fn sql(&self) -> String {
         let source = self.facts().sql.clone();
         self.with_statement(&source, |_, _, sql| query_log::without_values(sql)).unwrap_or_default()
     }
 
-    /// Gives `look` the position of that statement, the number of all, and its SQL.
+    /// Calls `read` with the position of the latest (or else the first) statement, the number of
+    /// statements, and its SQL. Returns `None` if the statements are gone.
     fn with_statement<T>(&self, source: &WorkSql, look: fn(usize, usize, &str) -> T) -> Option<T> {
         let latest = self.statement.load(Ordering::Relaxed);
         let find = |all: &mut dyn ExactSizeIterator<Item = &Statement>| {
@@ -279,7 +295,7 @@ impl fmt::Debug for RunningWork {
     }
 }
 
-/// The position of the statement that a [`RunningWork::refusal`] names.
+/// Extracts the zero-based statement position from a [`RunningWork::refusal`], or 0 if it has none.
 pub(crate) fn killed_position(refusal: &str) -> usize {
     let rest = refusal.split_once(AT_STATEMENT).unwrap_or_default().1;
     let digits = rest.split(|letter: char| !letter.is_ascii_digit()).next().unwrap_or_default();

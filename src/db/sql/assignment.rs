@@ -1,26 +1,30 @@
 //! Classifies `SET column = value` by what the value depends on.
 //!
-//! A revert can subtract the entry's share from a sum, and can leave a timestamp alone. It needs
-//! this classification to tell them from other values.
+//! `revert` undoes an earlier write while keeping later ones, so it must know whether a later
+//! assignment depended on the reverted value. For example, after `SET n = n + 1` it can subtract
+//! the reverted write's contribution from the sum, and after `SET at = datetime()` it can leave the
+//! timestamp alone. Any other use of the old value, such as `SET n = n * 2`, allows neither.
+//!
+//! The classification works on tokens, without a full parser.
 
 use super::tokens::{is_any, name_of, qualifier_of, top_level};
 use crate::db::clock_reads;
 use crate::db::sql::lexer::{Kind, Token};
 
-/// The names under which a trigger reads the row that has fired it.
+/// The names under which a trigger reads the row that fired it.
 const TRIGGER_ROWS: [&str; 2] = ["new", "old"];
 
 /// Operators that bind less tightly than `+`.
 const LOW_PRECEDENCE_WORDS: [&str; 9] =
     ["AND", "OR", "IS", "NOT", "IN", "LIKE", "BETWEEN", "ISNULL", "NOTNULL"];
 
-/// The words that can stand in a term, and that name no column.
+/// Words that can appear in a term and are not column names.
 const KEYWORDS: [&str; 10] =
     ["CASE", "WHEN", "THEN", "ELSE", "END", "NULL", "AS", "TRUE", "FALSE", "excluded"];
 
-/// `column = value` behind SET.
+/// One `column = value` of a SET clause.
 pub(crate) struct Assignment<'s, 'e> {
-    /// In lower case.
+    /// The column's name in lower case.
     pub(crate) column: String,
     pub(crate) value: &'s [Token<'e>],
     /// The clauses that follow the assignments.
@@ -30,21 +34,21 @@ pub(crate) struct Assignment<'s, 'e> {
 /// What the new value of a column depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Formula {
-    /// Only the time.
+    /// Only the current time.
     Clock,
-    /// It is a value of the row that has fired the trigger.
+    /// Only a column of the row that fired the trigger.
     Copy,
     /// Parameters, literals or other columns.
     Input,
     /// A query.
     Query,
-    /// Something is added to the old value, whatever that is.
+    /// The old value plus or minus terms that do not depend on it.
     Sum,
     /// The old value, in any other way.
     OldValue,
 }
 
-/// The trigger in which an assignment stands. The default means no trigger.
+/// The trigger that contains an assignment. The default means no trigger.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct TriggerScope<'s> {
     /// The tokens from WHEN on.
@@ -53,7 +57,8 @@ pub(crate) struct TriggerScope<'s> {
     pub(crate) is_on_target: bool,
 }
 
-/// `WHERE target_column = new.trigger_column`, which limits the rows that a trigger sets.
+/// A condition `WHERE target_column = new.trigger_column`, which limits the rows that a trigger
+/// updates.
 pub(crate) struct RowLink {
     pub(crate) target_column: String,
     pub(crate) trigger_column: String,
@@ -118,7 +123,7 @@ impl Assignment<'_, '_> {
     fn is_column(&self, term: &[Token<'_>], scope: TriggerScope<'_>) -> bool {
         let Some(column) = column_token(term) else { return false };
         if scope.is_on_target {
-            // Here `new.column` means that column too.
+            // In a trigger on the same table, `new.column` also refers to the assigned column.
             self.is_named_by(column)
         } else {
             self.reads_column_at(term, term.len() - 1, scope)
@@ -129,7 +134,7 @@ impl Assignment<'_, '_> {
         name_of(token).is_some_and(|name| name == self.column)
     }
 
-    /// The names that it reads, without those of the row that has fired the trigger.
+    /// The names that the assignment reads, except for columns of the row that fired the trigger.
     pub(crate) fn reads(&self) -> impl Iterator<Item = String> {
         [self.value, self.filter].into_iter().flat_map(|tokens| {
             (0..tokens.len()).filter_map(|at| match qualifier_of(tokens, at) {
@@ -139,7 +144,8 @@ impl Assignment<'_, '_> {
         })
     }
 
-    /// The first test of the WHERE clause, if it is a link that every updated row must pass.
+    /// The first condition of the WHERE clause, if it is a `RowLink` that every updated row must
+    /// satisfy.
     pub(crate) fn link(&self) -> Option<RowLink> {
         let (first, rest) = self.filter.split_first()?;
         if !first.is_word("WHERE") || top_level(rest).any(|at| rest[at].is_word("OR")) {
@@ -199,8 +205,8 @@ fn is_given_time(value: &[Token<'_>]) -> bool {
         && value.iter().all(|token| token.is_word("unixepoch") || is_constant(token))
 }
 
-/// The rest of a value that begins with a column and `+` or `-`, or that ends with `+` and that
-/// column. The column may stand in `coalesce(column, 0)`.
+/// Returns the added terms of a value of the form `column + ...`, `column - ...` or `... + column`.
+/// The column may be wrapped in `coalesce(column, 0)`.
 fn addends<'t, 'e>(
     value: &'t [Token<'e>],
     is_column: impl Fn(&[Token<'e>]) -> bool,
@@ -260,7 +266,7 @@ fn may_read_table(terms: &[Token<'_>], at: usize) -> bool {
     !(is_function || is_input || is_type)
 }
 
-/// Whether this is an operator that is not arithmetic, so that the value is no sum.
+/// Whether the token is a non-arithmetic operator, so that the value is not a sum.
 fn is_other_operator(token: &Token<'_>) -> bool {
     if token.kind == Kind::Sign {
         !"+-*/%.(".contains(token.text)

@@ -1,7 +1,8 @@
-//! What a statement does, as far as its words say. Server and client both ask here.
+//! Classifies a statement by its leading keywords, without compiling it. Both the server and the
+//! client use this.
 //!
-//! The class chooses a connection and a permission. SQLite and the authorizer decide the rest, so a
-//! query may still turn out to write.
+//! The class selects a connection and the required permission. SQLite and its authorizer decide the
+//! rest, so a statement that is classed as a query may still turn out to write.
 
 use super::lexer::{Token, head, non_blank};
 use super::pragmas::Pragma;
@@ -22,7 +23,7 @@ pub(crate) enum StatementClass {
     Savepoint,
     Release,
     RollbackTo,
-    /// It sets `PRAGMA foreign_keys`.
+    /// Sets `PRAGMA foreign_keys` to this value.
     ForeignKeys(bool),
     /// Any other pragma.
     Pragma,
@@ -41,7 +42,7 @@ pub(crate) enum StatementClass {
     Vacuum,
     /// ATTACH or DETACH.
     Attach,
-    /// SQLite will refuse it.
+    /// Not a valid statement, so SQLite will refuse it.
     Unknown,
 }
 
@@ -72,13 +73,14 @@ const KEYWORDS: &[(&str, StatementClass)] = &[
 ];
 
 impl StatementClass {
-    /// Classifies the first statement. After `WITH`, the main statement counts.
+    /// Classifies the first statement. A `WITH` clause is skipped.
     pub(crate) fn of(sql: &str) -> Self {
         let Some(first) = head(sql) else { return Self::Blank };
         match Self::of_keyword(first) {
             Self::Unknown if first.is_word("WITH") => Self::after_with(sql),
             Self::Rollback if statement(sql).any(|it| it.is_word("TO")) => Self::RollbackTo,
-            // Some callers act on these without SQLite, which would see a missing semicolon.
+            // Some callers handle these statements without SQLite, so a missing semicolon must be
+            // detected here.
             Self::Begin | Self::Commit | Self::Rollback if has_extra_tokens(sql) => Self::Unknown,
             Self::Begin => Self::of_begin(sql),
             Self::Pragma => {
@@ -89,12 +91,13 @@ impl StatementClass {
         }
     }
 
-    /// The class that a first keyword has by itself.
+    /// The class that a first keyword implies by itself.
     pub(super) fn of_keyword(token: Token<'_>) -> Self {
         KEYWORDS.iter().find(|(word, _)| token.is_word(word)).map_or(Self::Unknown, |(_, it)| *it)
     }
 
-    /// The main statement begins with the first word after a table's closing parenthesis.
+    /// Classifies the main statement of a `WITH`, which begins with the first word after the
+    /// closing parenthesis of the last common table expression.
     fn after_with(sql: &str) -> Self {
         let (mut depth, mut has_closed) = (0_usize, false);
         for token in statement(sql) {
@@ -123,17 +126,17 @@ impl StatementClass {
         matches!(self, Self::Begin | Self::BeginToRead | Self::BeginToWrite)
     }
 
-    /// Whether it opens a transaction if none is open.
+    /// Whether the statement opens a transaction if none is open.
     pub(crate) fn begins(self) -> bool {
         self.is_begin() || self == Self::Savepoint
     }
 
-    /// Whether it is COMMIT or ROLLBACK.
+    /// Whether the statement is COMMIT or ROLLBACK.
     pub(crate) fn is_end(self) -> bool {
         matches!(self, Self::Commit | Self::Rollback)
     }
 
-    /// Whether it commits, if it ends the transaction without an error.
+    /// Whether the statement commits, in case it ends the transaction without an error.
     pub(crate) fn commits(self) -> bool {
         matches!(self, Self::Commit | Self::Release)
     }
@@ -142,7 +145,7 @@ impl StatementClass {
         matches!(self, Self::Savepoint | Self::Release | Self::RollbackTo)
     }
 
-    /// Whether it controls a transaction, and so shows no data.
+    /// Whether the statement only controls a transaction, and so reveals no data.
     pub(crate) fn is_control(self) -> bool {
         self.is_begin() || self.is_end() || self.names_savepoint()
     }
@@ -151,22 +154,24 @@ impl StatementClass {
         matches!(self, Self::Pragma | Self::ForeignKeys(_))
     }
 
-    /// Whether it is a query, or explains a statement.
+    /// Whether the statement is a query or an EXPLAIN.
     pub(crate) fn is_read(self) -> bool {
         matches!(self, Self::Query | Self::Explain)
     }
 
-    /// Whether a read connection should try it, and needs the latest writes for that.
+    /// Whether the statement should be tried on a read connection, which must then see the latest
+    /// writes.
     pub(crate) fn may_read(self) -> bool {
         self.is_read() || matches!(self, Self::Pragma | Self::Attach | Self::Unknown)
     }
 
-    /// Whether it is an INSERT, UPDATE or DELETE. These count their rows.
+    /// Whether the statement is an INSERT, UPDATE or DELETE, for which SQLite counts the changed
+    /// rows.
     pub(crate) fn changes_rows(self) -> bool {
         matches!(self, Self::Insert | Self::Change)
     }
 
-    /// Whether it always needs the write connection.
+    /// Whether the statement always needs the write connection.
     pub(crate) fn is_write(self) -> bool {
         let reshapes = matches!(self, Self::Create | Self::Alter | Self::Drop);
         reshapes
@@ -174,7 +179,8 @@ impl StatementClass {
             || matches!(self, Self::Analyze | Self::Reindex | Self::Vacuum)
     }
 
-    /// Whether it controls a transaction, cannot run in one, or may change the connection's state.
+    /// Whether the statement must not share a transaction with other requests, because it controls
+    /// a transaction, cannot run in one, or may change the connection's state.
     pub(super) fn runs_alone(self) -> bool {
         self.is_control()
             || self.is_pragma()
@@ -182,7 +188,7 @@ impl StatementClass {
     }
 }
 
-/// Whether more follows BEGIN, COMMIT or ROLLBACK than a mode, `TRANSACTION` and its name.
+/// Whether BEGIN, COMMIT or ROLLBACK is followed by more than a mode, `TRANSACTION` and a name.
 fn has_extra_tokens(sql: &str) -> bool {
     let mut tokens = statement(sql).peekable();
     let begins = tokens.next().is_some_and(|token| token.is_word("BEGIN"));
@@ -197,7 +203,7 @@ pub(crate) fn statement(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     non_blank(sql).skip_while(|token| token.is_sign(";")).take_while(|token| !token.is_sign(";"))
 }
 
-/// The savepoint that a statement names, in lower case.
+/// The name of the savepoint in a statement, in lower case.
 pub(crate) fn savepoint(sql: &str) -> String {
     statement(sql).last().and_then(|name| name.unquoted()).unwrap_or_default().to_ascii_lowercase()
 }
@@ -208,7 +214,7 @@ pub(crate) fn creates_temporary(sql: &str) -> bool {
     if !tokens.next().is_some_and(|token| token.is_word("CREATE")) {
         return false;
     }
-    // The longest beginning is UNIQUE INDEX IF NOT EXISTS temp.
+    // The longest prefix is `UNIQUE INDEX IF NOT EXISTS temp.`, with 7 tokens.
     let start: Vec<Token<'_>> = tokens.take(7).collect();
     let is_temp =
         |token: &Token<'_>| token.name().is_some_and(|it| it.eq_ignore_ascii_case("temp"));

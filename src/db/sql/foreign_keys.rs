@@ -1,8 +1,15 @@
-//! The rule for `PRAGMA foreign_keys` in a text that the server wraps in a transaction.
+//! Emulates `PRAGMA foreign_keys` in SQL that the server wraps in a transaction: a loaded script,
+//! or a request with the `transaction` option.
 //!
-//! SQLite would ignore each such pragma, also the OFF that protects a migration. So OFF always
-//! acts. Inside a transaction, ON only takes back an OFF of that transaction, and never for DROP or
-//! ALTER. Everywhere else, SQLite itself decides.
+//! SQLite ignores this pragma inside a transaction. It would therefore also ignore the OFF that
+//! keeps a migration's DROP TABLE from cascading. The tracker in this module decides instead, for
+//! each statement, whether foreign keys are enforced:
+//!
+//! * OFF always takes effect.
+//! * Inside a transaction, ON only undoes an OFF of that transaction, and never applies to DROP or
+//!   ALTER.
+//!
+//! For SQL that the server does not wrap, SQLite itself handles the pragma.
 
 use super::class::StatementClass;
 use super::nesting::TransactionNesting;
@@ -25,26 +32,28 @@ impl KeyEnforcement {
         }
     }
 
-    /// The most that ON can give in a transaction which has begun with this setting.
+    /// The strongest enforcement that ON can select in a transaction that began with this setting.
     fn limit_in_transaction(self) -> Self {
         self.min(Self::ForRows)
     }
 }
 
-/// Follows the statements of one text.
+/// Tracks the foreign key setting through the statements of one script or request.
 pub(in crate::db) struct ForeignKeysTracker {
     now: KeyEnforcement,
-    /// The most that ON can give in the server's transaction.
+    /// The strongest enforcement that ON can select in the server's transaction.
     wrapper_limit: KeyEnforcement,
-    /// The same for the text's own transaction.
+    /// The strongest enforcement that ON can select in a transaction that the SQL itself has
+    /// opened.
     own_limit: KeyEnforcement,
     own: TransactionNesting,
-    /// Whether `wrapper_limit` still depends on the pragmas at the start of the text.
+    /// Whether only pragmas have run so far, which can still change `wrapper_limit`.
     is_choosing: bool,
 }
 
 impl ForeignKeysTracker {
-    /// For a load. Its sender has asked for no transaction, so only those of the text count.
+    /// Creates a tracker for a loaded script. The client has not requested the server's
+    /// transaction, so only the script's own transactions restrict ON.
     pub(in crate::db) fn of_load(is_on: bool) -> Self {
         Self {
             now: if is_on { KeyEnforcement::Always } else { KeyEnforcement::Never },
@@ -55,12 +64,13 @@ impl ForeignKeysTracker {
         }
     }
 
-    /// For a request with `transaction`. It can send nothing before BEGIN, so it may start with ON.
+    /// Creates a tracker for a request with `transaction`. The client can send nothing before
+    /// BEGIN, so an ON at the start of the request takes effect.
     pub(in crate::db) fn of_transaction(is_on: bool) -> Self {
         Self { wrapper_limit: KeyEnforcement::ForRows, is_choosing: !is_on, ..Self::of_load(is_on) }
     }
 
-    /// Takes the next statement, and returns whether it runs with foreign keys on.
+    /// Processes the next statement, and returns whether it runs with foreign keys on.
     pub(in crate::db) fn follow(&mut self, sql: &str) -> bool {
         let class = StatementClass::of(sql);
         match class {

@@ -11,7 +11,7 @@ pub enum Kind {
     Blank,
     /// A keyword or a bare name.
     Word,
-    /// A name in `""`, `` `` `` or `[]`; SQLite may take `""` for text.
+    /// A name in `""`, `` `` `` or `[]`. SQLite may treat one in `""` as a string literal.
     Quoted,
     /// A literal in `''`.
     Text,
@@ -62,7 +62,7 @@ impl<'s> Token<'s> {
         }
     }
 
-    /// Returns the name that the token stands for.
+    /// Returns the name without quotes, and with doubled quotes unescaped.
     pub(crate) fn unquoted(&self) -> Option<String> {
         let name = self.name()?;
         Some(match self.text.get(..1) {
@@ -80,7 +80,8 @@ pub(crate) fn non_blank(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
 
 /// Returns the first token of the first statement.
 pub(super) fn head(sql: &str) -> Option<Token<'_>> {
-    // Each statement of a bulk insert is asked many times, and nearly all begin with a keyword.
+    // This fast path matters, because each statement of a bulk insert is classified many times, and
+    // nearly all begin with a keyword.
     Token::leading_word(sql.trim_ascii_start())
         .or_else(|| non_blank(sql).find(|token| !token.is_sign(";")))
 }

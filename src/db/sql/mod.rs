@@ -1,4 +1,20 @@
-//! SQL as text: its tokens, what statements do, and where they end.
+//! Analysis of SQL as text, without a database: its tokens, what statements do, and where they end.
+//!
+//! SQLite does not expose its parser, but the server and the client must know a few things about a
+//! statement before they run it. These modules recognise only as much syntax as they need.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `lexer`, `tokens` | tokens, and helpers for slices of them |
+//! | `splitter`, `incomplete` | where statements end, and whether input needs more lines |
+//! | `class`, `scan` | what one statement does; quick checks on a whole text |
+//! | `pragmas`, `foreign_keys` | the policy for each pragma; the rules for `foreign_keys` |
+//! | `nesting` | tracks transactions and savepoints |
+//! | `part`, `row` | special statements of dumps; the literals of their INSERTs |
+//! | `statement`, `assignment` | what a write changes, for `revert` |
+//! | `redefinition` | libSQL's `ALTER COLUMN` |
+//! | `table_names` | finds and replaces the name of a table |
+//! | `queries` | fixed queries that clients send |
 
 pub(crate) mod assignment;
 pub(crate) mod class;

@@ -1,4 +1,5 @@
-//! Follows BEGIN and the savepoints of a text, to know where a transaction ends.
+//! Tracks BEGIN, COMMIT and savepoints through a series of statements, to determine whether a
+//! transaction is open without running them.
 
 use super::class::{self, StatementClass};
 

@@ -1,6 +1,11 @@
-//! What a load does with each statement. Dumps and schema files have some that must not run as they
-//! are: transaction brackets, pragmas of the program that wrote them, and rows for the schema
-//! table.
+//! Classifies the statements of an SQL script that is loaded into the database, such as a dump or a
+//! schema file.
+//!
+//! A script runs in one transaction on a shared connection, so some of its statements must not run
+//! as they are: BEGIN and COMMIT, pragmas meant for the program that wrote the script, and direct
+//! writes to the schema table. `ScriptStatement` identifies these for the loader.
+//!
+//! The module also defines the comments that identify the scripts that Quorlite generates itself.
 
 use super::class::{StatementClass, statement};
 use super::lexer::{Kind, Token};
@@ -11,7 +16,7 @@ use crate::db::keys;
 /// Names of the schema table. The sqlite3 shell dumps a virtual table as an INSERT into it.
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
-/// The words of [`ScriptStatement::SequenceTable`].
+/// The words of the statement that [`ScriptStatement::SequenceTable`] represents.
 const COUNTERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
 
 /// Begins the script of a revert. The number of the entry follows.
@@ -20,12 +25,13 @@ pub(crate) const REVERT_COMMENT: &str = "/* revert of entry ";
 /// Begins the script of a restore of tables.
 pub(crate) const RESTORE_COMMENT: &str = "/* restore of tables */";
 
-/// Whether this begins the script of a revert, or of a restore of tables.
+/// Whether `sql` is the start of a generated script for a revert, or for a restore of tables.
 pub(crate) fn is_own_script(sql: &str) -> bool {
     sql.starts_with(REVERT_COMMENT) || sql.starts_with(RESTORE_COMMENT)
 }
 
-/// The comment that begins such a script. A reader has no use for its statements.
+/// The comment that begins a generated script. It is displayed instead of the statements, which are
+/// of no use to the user.
 pub(crate) fn own_comment(sql: &str) -> Option<&str> {
     if is_own_script(sql) { sql.split_inclusive("*/").next() } else { None }
 }
@@ -48,7 +54,8 @@ pub(in crate::db) enum ScriptStatement {
         /// The `CREATE VIRTUAL TABLE` statement.
         sql: String,
     },
-    /// Another definition for an ordinary table, under which a dump inserts rows that violate it.
+    /// A temporary replacement for an ordinary table's definition, which lets a dump insert rows
+    /// that violate the real one.
     Definition {
         /// The table's name.
         name: String,

@@ -1,16 +1,20 @@
-//! How user SQL may use each pragma. The manual's page on SQLite gives the reasons.
+//! The policy for each SQLite pragma in user SQL, and a parser for PRAGMA statements.
+//!
+//! Clients share connections, and the server depends on settings such as the journal mode, so not
+//! every pragma can be allowed. The authorizer enforces the policies in this table. The manual's
+//! page on SQLite explains the reasons.
 
 use super::lexer::{Token, non_blank};
 
 /// How a pragma may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PragmaPolicy {
-    /// Takes any argument and changes nothing.
+    /// Accepts any argument and changes nothing.
     Query,
     /// May be read but not set.
     ReadOnly,
-    /// Like `ReadOnly`, for a setting of the file or its locks. A load skips it, because dumps and
-    /// schema files set it for the program that wrote them.
+    /// Like `ReadOnly`, for a setting of the file or its locks. A loaded script skips it, because
+    /// dumps and schema files set it for the program that wrote them.
     Server,
     /// Like `Server`, for a setting that recovery needs. A request that sets it does not run at
     /// all.
@@ -108,17 +112,17 @@ pub(in crate::db) fn find(name: &str) -> Option<(&'static str, PragmaPolicy)> {
     PRAGMAS.iter().copied().find(|(pragma, _)| name.eq_ignore_ascii_case(pragma))
 }
 
-/// Whether a session keeps the value of this pragma. It keeps `foreign_keys` apart.
+/// Whether a session preserves the value of this pragma. `foreign_keys` is stored separately.
 pub(in crate::db) fn is_of_session(name: &str) -> bool {
     find(name).is_some_and(|(name, policy)| policy.lasts() || name == "defer_foreign_keys")
 }
 
-/// Reads the value of a pragma that is a switch.
+/// Parses the value of a boolean pragma as SQLite does.
 pub(crate) fn is_on(text: &str) -> bool {
     let hex = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
     let (digits, base) = hex.map_or((text, 10), |digits| (digits, 16));
     let digits = digits.chars().map_while(|digit| digit.to_digit(base));
-    // SQLite keeps the lowest byte of a number, and takes any other word for "off".
+    // SQLite keeps the lowest byte of a number, and treats any other word as "off".
     let number = digits.fold(0, |sum, digit| (sum * base + digit) % 256);
     number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }
@@ -137,12 +141,12 @@ pub(crate) struct Pragma<'s> {
     pub(crate) policy: PragmaPolicy,
     /// The first token of the argument, without quotes.
     pub(crate) value: Option<&'s str>,
-    /// False if SQLite will refuse it, as after a missing semicolon.
+    /// False if SQLite will refuse the statement, for example because a semicolon is missing.
     pub(crate) is_exact: bool,
 }
 
 impl<'s> Pragma<'s> {
-    /// Reads the first statement.
+    /// Parses the first statement. Returns `None` unless it is a known pragma.
     pub(crate) fn of(sql: &'s str) -> Option<Self> {
         let mut tokens = non_blank(sql).skip_while(|token| token.is_sign(";"));
         if !tokens.next()?.is_word("PRAGMA") {
@@ -176,31 +180,32 @@ impl<'s> Pragma<'s> {
         if self.is_exact && self.name == "foreign_keys" { self.value.map(is_on) } else { None }
     }
 
-    /// Whether it only asks for the value of `foreign_keys`.
+    /// Whether the statement only queries the value of `foreign_keys`.
     pub(crate) fn shows_foreign_keys(self) -> bool {
         self.name == "foreign_keys" && self.value.is_none()
     }
 
-    /// Whether rqlite refuses a whole request with it.
+    /// Whether a request that contains this pragma is refused as a whole, as in rqlite.
     pub(super) fn refuses_request(self) -> bool {
         let is_fixed = self.policy == PragmaPolicy::Recovery || self.name == "query_only";
         self.name == "wal_checkpoint" || (is_fixed && self.value.is_some())
     }
 
-    /// Whether it only tunes a local file, and the server would refuse it.
+    /// Whether the pragma only tunes a local file, and the server would refuse it.
     pub(crate) fn tunes_file(self) -> bool {
         let is_exclusive = self.value.is_some_and(|it| it.eq_ignore_ascii_case("exclusive"));
         let locks = self.name == "locking_mode" && is_exclusive;
         self.is_exact && (locks || (self.refuses_request() && self.name != "query_only"))
     }
 
-    /// What a session runs in place of a pragma that tunes a file. As in SQLite, a setting that
-    /// cannot change answers with the value that stays.
+    /// The SQL that a session runs in place of a pragma that tunes a file. As in SQLite, a setting
+    /// that cannot change returns its unchanged value.
     pub(in crate::db) fn without_tuning(self) -> Option<String> {
         self.tunes_file().then(|| match self.name {
-            // It returns no row, and neither does a pragma that SQLite does not know.
+            // Setting this returns no row, and neither does a pragma that SQLite does not know.
             "synchronous" => "PRAGMA ignored".to_owned(),
-            // The draft of a transaction has other modes than the database.
+            // Use constants, because a transaction runs on an overlay (the draft) whose modes
+            // differ from those of the database.
             "journal_mode" => "SELECT 'wal' AS journal_mode".to_owned(),
             "locking_mode" => "SELECT 'normal' AS locking_mode".to_owned(),
             "wal_checkpoint" => "SELECT 0 AS busy, 0 AS log, 0 AS checkpointed".to_owned(),
@@ -208,7 +213,7 @@ impl<'s> Pragma<'s> {
         })
     }
 
-    /// Whether a load does not run it.
+    /// Whether the pragma is skipped in a loaded script.
     pub(super) fn is_ignored_by_load(self) -> bool {
         matches!(
             self.policy,
@@ -224,7 +229,7 @@ impl<'s> Pragma<'s> {
 mod tests {
     use super::*;
 
-    /// Unlisted pragmas are ignored, so a new one of SQLite needs a decision.
+    /// Unlisted pragmas are ignored, so each new pragma of SQLite needs a decision.
     #[test]
     fn the_list_is_that_of_sqlite() {
         let connection = rusqlite::Connection::open_in_memory().unwrap();

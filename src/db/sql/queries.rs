@@ -1,5 +1,6 @@
-//! The queries with which a client compares a file with the live database. The server recognises
-//! those of older clients by their text, so it never changes.
+//! The queries with which the client compares a file with the live database, for example after a
+//! restore. The server recognises these queries from older clients by their text, so the text must
+//! never change.
 
 use crate::db::export::dump::literal::quote_name;
 

@@ -1,4 +1,5 @@
-//! Reads libSQL's `ALTER TABLE t ALTER COLUMN c TO c DEFINITION`, which SQLite does not have.
+//! Parses libSQL's `ALTER TABLE t ALTER COLUMN c TO c DEFINITION`, which SQLite does not have, and
+//! builds the table's new `CREATE TABLE` text. `db::run::alter_column` executes the change.
 
 use std::ops::Range;
 
@@ -33,7 +34,7 @@ impl Redefinition {
         tokens.next_if(|token| token.is_word("COLUMN"))?;
         let column = tokens.next()?.unquoted()?;
         tokens.next_if(|token| token.is_word("TO"))?;
-        // No name before it can be the bare keyword.
+        // The first bare `TO` is the keyword, because a name before it would have to be quoted.
         let rest = Tokens::of(sql).skip_while(|token| !token.is_word("TO")).skip(1);
         let (mut definition, mut depth) = (String::new(), 0_usize);
         for token in rest.take_while(|token| !token.is_sign(";")) {
@@ -48,7 +49,7 @@ impl Redefinition {
         (depth == 0 && !definition.is_empty()).then_some(Self { schema, table, column, definition })
     }
 
-    /// Returns a table's SQL with the definition in place of the column at `place`.
+    /// Returns a table's SQL with the new definition replacing the column at `index`.
     pub(in crate::db) fn put_into(&self, table_sql: &str, place: usize) -> String {
         let mut sql = table_sql.to_owned();
         sql.replace_range(column_at(table_sql, place), &self.definition);
@@ -65,7 +66,7 @@ impl Redefinition {
         let range = column_at(table_sql, place);
         let is_same = beside_default(&table_sql[range.clone()]) == beside_default(&self.definition);
         let (before, after) = table_sql.split_at(range.end);
-        // Of two defaults, SQLite takes the last.
+        // If a column has two defaults, SQLite uses the last.
         is_same.then(|| format!("{before} DEFAULT {value}{after}"))
     }
 }

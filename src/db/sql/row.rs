@@ -1,13 +1,18 @@
-//! Takes the literals out of an INSERT of one row, so that the rows of a dump share one compiled
-//! statement. The calls with which dumps write line breaks count as literals. Anything else stays
-//! with SQLite's parser.
+//! Extracts the literals from a single-row INSERT, so that all rows of a dump can share one
+//! compiled statement (see `db::run::literals`).
+//!
+//! For example, `INSERT INTO t VALUES(1,'a')` becomes `INSERT INTO t VALUES(?,?)` with two
+//! parameter values. The calls of `replace()` and `unistr()` with which dumps write line breaks
+//! count as literals. For any other syntax these functions return `None`, and the statement is left
+//! to SQLite's parser.
 
 use super::class::StatementClass;
 use super::lexer::{self, Kind, Tokens};
 use crate::command::{Parameters, Statement, Value};
 use crate::util::hex;
 
-/// The most values that are read ahead of their statements. They take 256 KiB beside their text.
+/// The maximum number of values that are parsed ahead of execution. They need 256 KiB in addition
+/// to their text.
 const READ_VALUES_MAX: usize = 8192;
 
 /// A dump nests one `replace()` for line feeds and one for carriage returns.
@@ -16,7 +21,7 @@ const REPLACEMENTS_MAX: usize = 2;
 /// What the value of a literal depends on.
 #[derive(Clone, Copy)]
 pub(in crate::db) struct LiteralRules {
-    /// Converts the text of a real. Only SQLite knows how it rounds.
+    /// Converts the text of a real number. It must round exactly as SQLite does.
     pub(in crate::db) read_real: fn(&[u8]) -> Option<f64>,
     /// False if an extension may have redefined `char`, `replace` or `unistr`.
     pub(in crate::db) knows_functions: bool,
@@ -48,7 +53,7 @@ impl<'s> InsertTemplate<'s> {
         Self { head, row, columns: row.len() / "?,".len() }
     }
 
-    /// The table's name, unless the statement also names a schema or a way to resolve conflicts.
+    /// The table's name, unless the statement also specifies a schema or a conflict resolution.
     pub(in crate::db) fn plain_table(self) -> Option<String> {
         let tokens: Vec<_> = lexer::non_blank(self.head).take(4).collect();
         let [verb, into, name, next] = tokens[..] else { return None };
@@ -61,8 +66,8 @@ impl<'s> InsertTemplate<'s> {
         [self.head, &vec![self.row; count].join(",")].concat()
     }
 
-    /// Adds the values of the whole statements of this shape that begin `text`. Returns how many
-    /// bytes they take.
+    /// Parses the complete statements at the start of `text` that match this template, and appends
+    /// their values to `values`. Returns their length in bytes.
     pub(in crate::db) fn read_rows(
         self,
         text: &[u8],
@@ -82,7 +87,7 @@ impl<'s> InsertTemplate<'s> {
     }
 }
 
-/// Reads literals in parentheses, and returns the text behind them.
+/// Reads literals in parentheses, and returns the text after them.
 fn read_row<'t>(text: &'t [u8], rules: LiteralRules, values: &mut Vec<Value>) -> Option<&'t [u8]> {
     let mut rest = text.trim_ascii_start().strip_prefix(b"(")?;
     loop {
@@ -96,7 +101,7 @@ fn read_row<'t>(text: &'t [u8], rules: LiteralRules, values: &mut Vec<Value>) ->
     }
 }
 
-/// Splits behind the keyword VALUES, if only a table and its columns come before it.
+/// Splits the statement after the keyword VALUES, if only a table and its columns come before it.
 pub(in crate::db) fn split_head(sql: &str) -> Option<(&str, &str)> {
     let mut length = 0;
     for token in Tokens::of(sql) {
@@ -123,7 +128,7 @@ pub(in crate::db) fn split_head(sql: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// Reads a literal, and returns it with the text behind it.
+/// Reads a literal, and returns it with the text after it.
 fn literal(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
     let (text, rest) = match sql {
         [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => return number(sql, rules),
@@ -219,10 +224,11 @@ fn unescaped(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     Some((decode(text, b'\\', &read)?, rest.strip_prefix(b")")?))
 }
 
-/// Returns the byte for the escape that begins a text, and the length of that escape.
+/// Decodes the escape at the start of a text. Returns the resulting byte and the length of the
+/// escape.
 type ReadEscape<'r> = &'r dyn Fn(&[u8]) -> Option<(u8, usize)>;
 
-/// Replaces the escapes, which begin with `mark`.
+/// Decodes the escapes in `text`, each of which begins with `marker`.
 fn decode(mut text: Vec<u8>, mark: u8, read: ReadEscape<'_>) -> Option<Vec<u8>> {
     let (mut from, mut to) = (0, 0);
     while let Some(plain) = memchr::memchr(mark, &text[from..]) {

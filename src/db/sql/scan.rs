@@ -1,7 +1,9 @@
-//! Questions about a text that may hold several statements. `class` says what one of them does.
+//! Quick checks on an SQL text that may hold several statements. The module `class` classifies a
+//! single statement.
 //!
-//! This decides only whether a text may share a transaction and what is rejected early. Permissions
-//! are enforced by the authorizer. Misjudged SQL merely runs slower or is rejected later.
+//! The checks decide only whether a text may share a transaction with other requests, and what is
+//! rejected early. Permissions are enforced by the authorizer, so misjudged SQL merely runs slower
+//! or is rejected later.
 
 use super::class::StatementClass;
 use super::lexer::{head, non_blank};
@@ -12,7 +14,7 @@ pub(in crate::db) fn is_blank(sql: &str) -> bool {
     head(sql).is_none()
 }
 
-/// Whether the result may depend on the database. That of `SELECT 1` does not.
+/// Whether the result may depend on the database, unlike that of `SELECT 1`.
 pub(crate) fn may_read_table(sql: &str) -> bool {
     non_blank(sql).any(|token| ["FROM", "IN", "PRAGMA"].iter().any(|word| token.is_word(word)))
 }
@@ -51,8 +53,9 @@ pub fn disallowed_pragma(sql: &str) -> bool {
     false
 }
 
-/// Whether text follows a semicolon. If not, the first tokens decide. Reading all tokens of each
-/// statement would take a fifth of the time of a bulk insert.
+/// Whether anything follows a semicolon. If not, there is one statement and callers need only its
+/// first tokens. Tokenizing each statement completely would take a fifth of the time of a bulk
+/// insert.
 pub(in crate::db) fn may_be_several(sql: &str) -> bool {
     memchr::memchr(b';', sql.as_bytes()).is_some_and(|at| at + 1 < sql.len())
 }
@@ -74,7 +77,7 @@ pub fn counts_changes(sql: &str) -> bool {
     StatementClass::of(sql).changes_rows()
 }
 
-/// Whether this keyword stands anywhere in `sql`.
+/// Whether this keyword appears anywhere in `sql`.
 pub(in crate::db) fn has_word(sql: &str, word: &str) -> bool {
     non_blank(sql).any(|token| token.is_word(word))
 }
@@ -94,7 +97,8 @@ pub(crate) fn first_word(sql: &str) -> Option<usize> {
     head(sql).map(|token| token.text.as_ptr().addr() - sql.as_ptr().addr())
 }
 
-/// Ignores case. It is much faster than the lexer if `part` begins with a rare letter.
+/// Whether `sql` contains `part`, which must begin in lower case, ignoring case. This is much
+/// faster than the lexer if `part` begins with a rare letter.
 pub(crate) fn contains(sql: &str, part: &str) -> bool {
     let (sql, part) = (sql.as_bytes(), part.as_bytes());
     memchr::memchr2_iter(part[0], part[0].to_ascii_uppercase(), sql)

@@ -1,4 +1,11 @@
-//! Splits SQL into statements by SQLite's rules, holding only one statement in memory.
+//! Splits SQL into statements by SQLite's rules, without compiling it.
+//!
+//! `Splitter` is a state machine over bytes that finds the semicolons that end statements. It skips
+//! those in quotes, comments and trigger bodies.
+//!
+//! `Statements` uses it to read a script from a stream, holding only one statement in memory, so a
+//! dump of any size can be loaded. It also counts lines for error messages, skips harmless commands
+//! of the `sqlite3` shell, and rejects text that SQLite would silently ignore.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -11,10 +18,12 @@ use crate::text::Utf8;
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The longest statement of a script in bytes: it is in memory several times while it runs.
+/// The maximum length of a script's statement in bytes. It is in memory several times while it
+/// runs.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The same for a script that is loaded. A dump writes the largest row with two digits a byte.
+/// The maximum length of a statement in a loaded script. It fits the largest row, which a dump
+/// writes with two hex digits per byte.
 pub(crate) const DUMPED_BYTES_MAX: usize = 513 * 1024 * 1024;
 
 /// A longer statement that ends inside quotes is refused before SQLite sees it, because SQLite's
@@ -147,7 +156,7 @@ impl Splitter {
             || matches!(self.phase, ParserState::Trigger | ParserState::TriggerSemicolon)
     }
 
-    /// Takes the next byte and tells whether a statement ends with it.
+    /// Consumes the next byte, and returns whether it ends a statement.
     pub fn ends_at(&mut self, byte: u8) -> bool {
         let previous = std::mem::replace(&mut self.previous, byte);
         match self.lexical {
@@ -163,12 +172,14 @@ impl Splitter {
         false
     }
 
-    /// Takes bytes up to the end of a statement, and returns the place of its last one.
+    /// Consumes bytes up to the end of a statement, and returns the index of its last byte. Returns
+    /// `None` if the statement continues after `bytes`.
     pub(crate) fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
         let matters = |byte: &u8| matches!(byte, b';' | b'\'' | b'"' | b'`' | b'[' | b'-' | b'*');
         let mut at = 0;
         loop {
-            // Most of a dump is in quotes, or behind the words that tell a trigger from the rest.
+            // Skip quickly to the next relevant byte. Most of a dump is in quotes, or in statements
+            // that are already known not to be triggers.
             let rest = &bytes[at..];
             let skipped = match (self.lexical, self.phase) {
                 (LexicalState::Quoted(end), _) => memchr::memchr(end, rest),
@@ -294,7 +305,8 @@ pub struct Statements<'r> {
     line: u64,
     /// How many statements were returned or skipped.
     pub(in crate::db) count: u64,
-    /// Whether errors name the line. Those of `/db/load` must not, because clients parse them.
+    /// Whether errors include the line number. Those of `/db/load` must not, because clients parse
+    /// them.
     pub(in crate::db) names_line: bool,
     /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
     pub(in crate::db) is_legacy: bool,
@@ -322,7 +334,8 @@ impl<'r> Statements<'r> {
         }
     }
 
-    /// Adds a limit for a program that has no memory budget, and would abort without memory.
+    /// Adds a length limit, for a program that has no memory budget and would abort if it ran out
+    /// of memory.
     pub(crate) fn with_limit(self, check_length: LengthCheck) -> Self {
         Self { check_length, ..self }
     }
@@ -376,7 +389,7 @@ impl<'r> Statements<'r> {
         }
     }
 
-    /// The error for a statement that cannot be read to its end. It gives the statement's first
+    /// The error for a statement that cannot be read to its end. It reports the statement's first
     /// line, which is where a stray quote usually is.
     fn unfinished(&self, text: &[u8], problem: impl fmt::Display) -> io::Error {
         if self.is_legacy {
@@ -387,7 +400,7 @@ impl<'r> Statements<'r> {
         invalid(&format!("{problem} (line {})", self.line_next + count_lines(before)))
     }
 
-    /// The text behind the last statement, as far as it is in memory.
+    /// The buffered text that follows the last statement.
     pub(in crate::db) fn ahead(&self) -> &[u8] {
         &self.chunk[self.at..]
     }

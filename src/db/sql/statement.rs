@@ -1,4 +1,8 @@
-//! Reads what an INSERT, UPDATE or DELETE writes, alone or as a step of a trigger.
+//! Parses an INSERT, UPDATE or DELETE, standalone or as a step of a trigger, to find the table and
+//! the columns that it writes.
+//!
+//! `revert` uses this to analyse later writes and triggers. It works on tokens, and recognises only
+//! the outline of a statement.
 
 use super::assignment::Assignment;
 use super::tokens::{is_any, name_of, top_level, words};
@@ -8,7 +12,7 @@ use crate::db::sql::lexer::{Kind, Token};
 pub(crate) const VERBS: [&str; 7] =
     ["INSERT", "UPDATE", "DELETE", "REPLACE", "SELECT", "WITH", "VALUES"];
 
-/// The words that end the assignments behind SET.
+/// The keywords that end the assignments of a SET clause.
 const CLAUSES: [&str; 6] = ["FROM", "WHERE", "ON", "RETURNING", "ORDER", "LIMIT"];
 
 /// What a statement does to rows. REPLACE counts as an INSERT.
@@ -35,17 +39,17 @@ impl WriteVerb {
     }
 }
 
-/// A statement that writes.
+/// A parsed INSERT, UPDATE or DELETE.
 pub(crate) struct WriteStatement<'e> {
-    /// The table or view that it writes to, in lower case.
+    /// The table or view that the statement writes to, in lower case.
     pub(crate) target: String,
     pub(crate) verb: WriteVerb,
-    /// Whether it removes the rows that are in its way.
+    /// Whether the statement replaces conflicting rows, as REPLACE and OR REPLACE do.
     pub(crate) replaces: bool,
-    /// Whether it says OR IGNORE.
+    /// Whether the statement has OR IGNORE.
     pub(crate) ignores: bool,
     pub(crate) text: String,
-    /// The tokens behind the target, without blanks.
+    /// The tokens after the target, without blanks.
     pub(crate) rest: Vec<Token<'e>>,
 }
 
@@ -88,7 +92,8 @@ impl<'e> WriteStatement<'e> {
         })
     }
 
-    /// Whether it holds only two lists of names, and so no function, operator or condition.
+    /// Whether the statement has at most two lists of names after its target, and so no function,
+    /// operator or condition.
     pub(crate) fn is_plain(&self) -> bool {
         let is_simple = |token: &Token<'_>| match token.kind {
             Kind::Sign => "(),.".contains(token.text),
@@ -104,7 +109,7 @@ impl<'e> WriteStatement<'e> {
         self.rest.iter().any(|token| token.is_word(word))
     }
 
-    /// The columns that an INSERT names. `None` if it gives a value for each.
+    /// The columns that an INSERT lists. `None` if it has no list, and so supplies all columns.
     pub(crate) fn columns(&self) -> Option<Vec<String>> {
         let list = self.rest.split(|token| token.is_sign(")")).next()?;
         let first = list.first()?;
@@ -117,7 +122,7 @@ impl<'e> WriteStatement<'e> {
         }
     }
 
-    /// Whether it inserts VALUES, and the first one is NULL in each row.
+    /// Whether the statement inserts VALUES, and the first value of each row is NULL.
     pub(crate) fn begins_rows_with_null(&self) -> bool {
         let rest = &self.rest;
         let is_null = |at: usize| {
@@ -131,7 +136,7 @@ impl<'e> WriteStatement<'e> {
         !starts.is_empty() && starts.into_iter().all(is_null)
     }
 
-    /// Those of an UPDATE, or of the upserts of an INSERT.
+    /// The assignments of an UPDATE, or of the upsert clauses of an INSERT.
     pub(crate) fn assignments(&self) -> Vec<Assignment<'_, 'e>> {
         let mut all = Vec::new();
         for start in top_level(&self.rest).filter(|at| self.rest[*at].is_word("SET")) {

@@ -1,13 +1,17 @@
-//! Finds the places where a statement uses a name for a table.
+//! Finds where a statement uses a name as a table name, as opposed to a column name.
+//!
+//! `db::keys` and `db::locks` use this to redirect statements from one name of their tables to
+//! another, and to notice schema changes that involve those names. The current clause is tracked by
+//! keywords, without a full parser.
 
 use super::class::statement;
 use super::lexer::{Kind, Token, Tokens};
 
-/// The words behind which names are those of columns.
+/// The keywords after which names refer to columns.
 const BEFORE_COLUMNS: [&str; 8] =
     ["SELECT", "WHERE", "SET", "BY", "HAVING", "LIMIT", "RETURNING", "VALUES"];
 
-/// What the names in a part of a statement mean.
+/// The kind of clause, which determines what the names in it refer to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Clause {
     Columns,
@@ -56,10 +60,10 @@ pub(in crate::db) fn renamed(sql: &str, from: &str, to: &str) -> String {
     result
 }
 
-/// What a statement does to the table or view of some name.
+/// What a schema statement does to the table or view with a given name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum NameUse {
-    /// It creates one, or gives the name to another table.
+    /// The statement creates a table or view with the name, or renames a table to it.
     Takes,
     CreatesIfAbsent,
     DropsIfPresent,
@@ -69,14 +73,14 @@ pub(in crate::db) enum NameUse {
 
 impl NameUse {
     pub(in crate::db) fn of(sql: &str, name: &str) -> Option<Self> {
-        /// More than come before the columns or the query of any of these statements.
+        /// More tokens than precede the columns or the query in any of these statements.
         const TOKENS_MAX: usize = 12;
         let mut words = Vec::new();
         for token in statement(sql).take(TOKENS_MAX) {
             let is_kind =
                 ["TEMP", "TEMPORARY", "VIRTUAL", "UNIQUE"].iter().any(|it| token.is_word(it));
             if token.is_sign(".") {
-                // That was the name of a schema.
+                // The previous word was the name of a schema.
                 words.pop();
             } else if words.len() != 1 || !is_kind {
                 words.push(token.name().unwrap_or(token.text).to_ascii_lowercase());

@@ -2,7 +2,7 @@
 
 use crate::db::sql::lexer::{Kind, Token};
 
-/// The positions of the tokens that stand in no parentheses.
+/// The positions of the tokens that are not inside parentheses.
 pub(crate) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
     let mut depth = 0_usize;
     (0..tokens.len()).filter(move |at| {
@@ -25,7 +25,7 @@ pub(crate) fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
     words.iter().any(|word| token.is_word(word))
 }
 
-/// The name that a token stands for, in lower case.
+/// The unquoted name of a token, in lower case.
 pub(crate) fn name_of(token: &Token<'_>) -> Option<String> {
     token.unquoted().map(|name| name.to_ascii_lowercase())
 }

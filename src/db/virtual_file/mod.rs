@@ -1,12 +1,15 @@
-//! Shows the pages of a state to SQLite under a path, so that nothing is copied.
+//! Virtual databases: lets SQLite open a database state that has no file, such as a historical
+//! state from the undo log, without copying it. Time travel, comparisons and dry runs use this.
 //!
-//! The path is a URI that names a VFS. SQLite opens it like a file, but the file system lacks it.
+//! A state is any source of pages (`StatePages`). Each virtual database gets a path, which is a URI
+//! that selects a custom VFS. SQLite opens that path like a file, although it does not exist in the
+//! file system. Writes, if allowed, go to an overlay and leave the state unchanged.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `overlay` | the pages of a state, and what was written over them |
+//! | `overlay` | the pages of a state, plus the pages written on top of them |
 //! | `registry` | the virtual databases that exist, and the pages in which they differ |
-//! | `vfs` | opens them for SQLite |
+//! | `vfs` | opens virtual databases for SQLite |
 
 mod overlay;
 mod registry;
@@ -34,12 +37,12 @@ pub(crate) struct VirtualDatabase {
 
 /// A temporary copy of a database.
 pub(crate) enum ScratchCopy {
-    /// The caller removes it.
+    /// A real file, which the caller must remove.
     File(PathBuf),
     Virtual(VirtualDatabase),
 }
 
-/// Two states that differ at most in the `changed` pages, and in those that only one has.
+/// Two states that differ at most in the `changed` pages, and in pages that only one of them has.
 pub(crate) struct RelatedStates {
     pub(crate) states: [Arc<dyn StatePages>; 2],
     pub(crate) changed: BTreeSet<u32>,
@@ -55,8 +58,8 @@ impl VirtualDatabase {
         Ok(Self::read_only(Arc::new(FileState::new(file)?)))
     }
 
-    /// Writes stay in memory, or in an unnamed file in `folder`. There are no locks, so no other
-    /// connection may be in use while one writes.
+    /// Creates a writable database. Writes are kept in memory, or in an unnamed file in `dir`.
+    /// There are no locks, so no other connection may be in use while one connection writes.
     pub(crate) fn writable(pages: Arc<dyn StatePages>, folder: &Path) -> Self {
         Self::of(VirtualState::register(pages, Some(folder), None))
     }
@@ -66,13 +69,13 @@ impl VirtualDatabase {
         Self { state, path }
     }
 
-    /// Only SQLite can open it.
+    /// The URI of the database. Only SQLite can open it.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Why a page could not be read. Results are then void, because SQLite's error may have been
-    /// taken for a missing table or column.
+    /// The error of the first page read that failed, if any. All results must then be discarded,
+    /// because SQLite's error may have been mistaken for a missing table or column.
     pub(crate) fn failure(&self) -> Option<io::Error> {
         os::lock(&self.state.overlay).failure()
     }
@@ -85,8 +88,8 @@ impl Drop for VirtualDatabase {
 }
 
 impl ScratchCopy {
-    /// Copies a real database into `file`. A virtual one gets an overlay, and must not change
-    /// while that exists.
+    /// Copies a real database into `file`. A virtual database gets a writable overlay instead, and
+    /// must not change while that overlay exists.
     pub(crate) fn of(from: &Path, file: &Path) -> io::Result<Self> {
         let Some(origin) = find(from) else {
             File::open(from)?.copy_to(&File::create(file)?)?;
@@ -105,26 +108,28 @@ impl ScratchCopy {
     }
 }
 
-/// Records that the states of two virtual databases differ at most in these pages. Comparisons of
-/// the two, and of their scratch copies, then read only the rows there. Real files are left alone.
+/// Records that two virtual databases differ at most in the `changed` pages. Comparisons of the
+/// two, or of their temporary copies, then read only the rows in those pages. Does nothing for real
+/// files.
 pub(crate) fn relate(paths: [&Path; 2], changed: impl IntoIterator<Item = u32>) {
     if let [Some(one), Some(other)] = paths.map(find) {
         one.relate(&other, changed.into_iter().collect());
     }
 }
 
-/// `None` unless it is known in which pages the two databases differ.
+/// Returns the two states and the pages in which they differ, or `None` if those are unknown.
 pub(crate) fn related(paths: [&Path; 2]) -> Option<RelatedStates> {
     let (one, other) = (find(paths[0])?, find(paths[1])?);
     Some(RelatedStates { changed: one.changed_pages(&other)?, states: [one, other] })
 }
 
-/// `None` for a real file.
+/// The pages of the virtual database at `path`. `None` for a real file.
 pub(crate) fn pages_at(path: &Path) -> Option<Arc<dyn StatePages>> {
     Some(find(path)?)
 }
 
-/// What a write connection needs, which has a VFS of its own. `None` for a real file.
+/// The files of the virtual database at `path`, for a write connection, which uses its own VFS.
+/// `None` for a real file.
 pub(in crate::db) fn files_at(path: &Path) -> Option<PagedFiles> {
     find(path).map(|state| state.files())
 }

@@ -1,4 +1,8 @@
-//! The pages of a state, and what was written over them.
+//! The storage of a virtual database (one that SQLite opens without a file): a copy-on-write
+//! overlay on the pages of a read-only database state.
+//!
+//! Written pages go to a buffer that spills to a temporary file. Reads of all other pages go to the
+//! state, which is never modified.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -11,19 +15,20 @@ use crate::db::state_pages::StatePages;
 use crate::db::write::draft::{PagedFile, SpooledFile};
 use crate::memory;
 
-/// The memory that a written page takes in the map.
+/// The memory that each written page needs in `slots`.
 const SLOT_BYTES: usize = 24;
 
 pub(super) struct StateOverlay {
     state: Arc<dyn StatePages>,
-    /// The state's pages up to this one were never cut off.
+    /// Pages up to this number still come from the state. Higher pages were truncated or never
+    /// existed, and read as zeros until they are written.
     shared: u32,
     length: u64,
-    /// Where each written page is in `bytes`.
+    /// The offset of each written page in `bytes`.
     slots: BTreeMap<u32, u64>,
-    /// `None` if nothing may be written.
+    /// The written pages. `None` if the database is read-only.
     bytes: Option<SpooledFile>,
-    /// The first read that has failed.
+    /// The error of the first read that failed.
     failure: OnceCell<io::Error>,
 }
 
@@ -47,7 +52,7 @@ impl StateOverlay {
         u32::try_from(self.length.div_ceil(self.page_bytes().into())).unwrap_or(u32::MAX)
     }
 
-    /// The pages that may differ from those of the state.
+    /// The pages that may differ from the underlying state.
     pub(super) fn written(&self) -> impl Iterator<Item = u32> {
         self.slots.keys().copied().chain(self.shared + 1..=self.pages())
     }

@@ -1,4 +1,8 @@
-//! The virtual databases of this process, and the pages in which they differ.
+//! The process-wide registry of virtual databases (database states that SQLite opens without a
+//! file). The VFS receives only a file name, and uses the registry to find the pages behind it.
+//!
+//! The registry also tracks the pages in which two databases may differ, so that a comparison can
+//! skip all others.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,7 +15,7 @@ use crate::db::state_pages::StatePages;
 use crate::db::write::draft::{PagedFile as _, PagedFiles};
 use crate::os;
 
-/// Begins the name of each virtual database. Its number follows.
+/// The prefix of each virtual database's file name. Its number follows.
 pub(super) const PREFIX: &str = "/quorlite-virtual/";
 
 static STATES: Mutex<Vec<Arc<VirtualState>>> = Mutex::new(Vec::new());
@@ -20,14 +24,14 @@ pub(super) struct VirtualState {
     pub(super) number: u64,
     pub(super) overlay: Arc<Mutex<StateOverlay>>,
     folder: PathBuf,
-    /// The database of which this is a scratch copy.
+    /// The database of which this is a temporary copy.
     origin: Option<Arc<Self>>,
-    /// The numbers of other states, each with the pages that may differ.
+    /// The numbers of other states, each with the pages in which it may differ from this one.
     relations: Mutex<Vec<(u64, Vec<u32>)>>,
 }
 
 impl VirtualState {
-    /// It can be written if it has a `folder`.
+    /// Registers a new virtual database. It is writable if it has a `dir` for temporary files.
     pub(super) fn register(
         pages: Arc<dyn StatePages>,
         folder: Option<&Path>,
@@ -49,7 +53,7 @@ impl VirtualState {
         os::lock(&STATES).retain(|state| state.number != self.number);
     }
 
-    /// Finds a database by its name, or by that of its journal.
+    /// Finds a database by its file name, or by the name of its journal.
     pub(super) fn named(name: &str) -> Option<Arc<Self>> {
         let number: u64 = name.strip_prefix(PREFIX)?.split(['?', '-']).next()?.parse().ok()?;
         os::lock(&STATES).iter().find(|state| state.number == number).cloned()
@@ -77,7 +81,8 @@ impl VirtualState {
         relations.iter().find(|(number, _)| *number == other.number).map(|(_, it)| it.clone())
     }
 
-    /// Also collects the pages that were written on the way from there.
+    /// Follows `origin` to the original database, and collects the pages that each overlay in the
+    /// chain has written.
     fn first_origin(&self, written: &mut BTreeSet<u32>) -> &Self {
         written.extend(os::lock(&self.overlay).written());
         self.origin.as_ref().map_or(self, |origin| origin.first_origin(written))

@@ -1,4 +1,5 @@
-//! A virtual database works like its file. Other tests make their states here too.
+//! Tests that a virtual database behaves like the file that it was made from. Other tests also use
+//! `MemoryState` from here.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -19,7 +20,7 @@ use crate::db::state_pages::StatePages;
 use crate::raft::EntryId;
 use crate::util::streams;
 
-/// The pages that a file had.
+/// An in-memory copy of the pages of a file.
 pub(crate) struct MemoryState {
     pages: Vec<Vec<u8>>,
     pub(crate) reads: AtomicU32,
@@ -135,7 +136,7 @@ fn half_a_rollback_fails_a_dry_run_as_damage() {
     let sql = "PRAGMA synchronous=OFF; CREATE TABLE t AS SELECT zeroblob(20000000) a";
     Connection::open(&file).unwrap().execute_batch(sql).unwrap();
     let database = VirtualDatabase::writable(MemoryState::of(&file), folder.path());
-    // The spaces keep the reader from looking ahead.
+    // The padding keeps the script reader from reading ahead to the step that truncates the files.
     let update = format!("UPDATE t SET a = randomblob(20000000);{}", " ".repeat(1 << 20));
     let cut_spilled_files = streams::from_fn(|_: &mut [u8]| {
         for link in fs::read_dir("/proc/self/fd")?.flatten().map(|it| it.path()) {

@@ -1,5 +1,13 @@
-//! Runs write requests. Each statement commits on its own, unless its request asks for a
-//! transaction. `group_commit` puts requests into one transaction where clients cannot tell.
+//! The `Applier`, which runs the SQL of write requests on a SQLite connection.
+//!
+//! On the leader, that connection writes to the draft (a copy-on-write overlay whose changed pages
+//! become a Raft entry). It can also write to a standalone database. Each statement commits on its
+//! own, unless its request asks for a transaction. `group_commit` combines requests into one
+//! transaction where clients cannot observe the difference.
+//!
+//! All requests share the connection, so its state is reset before each request (`start`) and after
+//! it (`clean_up`). A failed statement is an ordinary result, whereas a `Fault` is a failure of
+//! this node.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -33,10 +41,12 @@ use crate::db::sql::scan;
 use crate::raft::EntryId;
 use crate::{memory, os};
 
-/// A request that changes this many rows is a bulk request. Ordinary transactions stay below it.
+/// A request that changes this many rows is a bulk request, which gets its own log entry. Ordinary
+/// transactions stay below this number.
 pub(super) const BULK_ROWS: u64 = 100;
 
-/// The same for the rows that one UPDATE or DELETE names, because those are the usual mistakes.
+/// The same threshold for the rows of a single UPDATE or DELETE. It is lower because those
+/// statements are the usual mistakes.
 const BULK_ROWS_AT_ONCE: u64 = 5;
 
 /// One request to run.
@@ -54,8 +64,9 @@ pub struct Task<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum DraftRequest<'a> {
     Batch(Task<'a>, Option<&'a RequestReport>, &'a CurrentWork),
-    /// With the name that the table of keys should have.
+    /// A request with an idempotency key, and the name that the table of keys should have.
     Keyed(Task<'a>, &'a IdempotencyKey, &'static str, Option<&'a RequestReport>, &'a CurrentWork),
+    /// A part of a session's batch.
     Call(Stamp, &'a SessionCall, &'a CurrentWork),
 }
 
@@ -72,7 +83,7 @@ impl DraftRequest<'_> {
         work.clone()
     }
 
-    /// The setting of its session, if it has one.
+    /// The session's foreign key setting, or `None` if the request has no session.
     pub(super) fn foreign_keys(self) -> Option<bool> {
         if let Self::Call(_, call, _) = self { Some(call.context.foreign_keys) } else { None }
     }
@@ -83,20 +94,21 @@ impl DraftRequest<'_> {
 pub struct Applied {
     /// One outcome per statement run. With `transaction`, the list ends at the first failure.
     pub outcomes: Vec<Outcome>,
-    /// Whether foreign keys are now enforced. This is replicated state, stored in the mark.
+    /// Whether foreign keys are now enforced. This is replicated state, stored in the checkpoint
+    /// record (`Mark`).
     pub foreign_keys: bool,
 }
 
-/// Requests that have run, and that end with a commit.
+/// The results of consecutive requests, the last of which ended with a commit.
 #[derive(Default)]
 pub(super) struct CommittedGroup {
-    /// It is empty after a session's call that belongs in no entry.
+    /// Empty after a session call that does not belong in a log entry.
     pub(super) applied: Vec<Applied>,
-    /// One for each of `applied`: see [`RequestEffects::finish`].
+    /// One for each element of `applied`. See [`RequestEffects::finish`].
     pub(super) effects: Vec<Option<Box<RequestEffects>>>,
-    /// The results of those that are calls.
+    /// The results of the requests that are session calls.
     pub(super) called: Vec<CallResult>,
-    /// Whether it is one request, which has changed the schema or many rows.
+    /// Whether the group is a single request that changed the schema or many rows.
     pub(super) is_bulk: bool,
 }
 
@@ -105,21 +117,21 @@ pub struct Applier {
     pub(in crate::db) writer: WriteConnection,
     pub(super) destination: WriteDestination,
     interrupter: Interrupter,
-    /// The cluster's setting.
+    /// The cluster's foreign key setting.
     pub(super) foreign_keys: bool,
-    /// A session's setting, if the connection still has that one.
+    /// A session's foreign key setting, while that is still set on the connection.
     pub(super) session_foreign_keys: Option<bool>,
     /// Set while a request with `transaction` runs.
     pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
-    /// Set while a request without it runs alone.
+    /// Set while a request without `transaction` runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
-    /// Those of the request that runs alone.
+    /// The result codes of the request that runs alone.
     pub(super) codes: ResultCodes,
     pub(super) session: ActiveSession,
     pub(super) effects: RefCell<RequestEffects>,
     /// Bytes of the rows that the request's statements have returned so far.
     buffered_bytes: Cell<u64>,
-    /// Whether one of them has updated or deleted many rows.
+    /// Whether a statement of the request has updated or deleted many rows.
     has_bulk_change: Cell<bool>,
     pub(super) counts: Cell<RowCounts>,
     pub(super) size_limit: SizeLimit,
@@ -164,7 +176,8 @@ impl Applier {
             schema_version: None,
             schema_size: None,
         };
-        // SQL from the log is committed already, so only a leader's draft can refuse a schema.
+        // SQL from the log is already committed, so only the leader's draft may refuse a schema for
+        // its size.
         if matches!(applier.destination, WriteDestination::Draft(..)) {
             applier.schema_size = Some(applier.measure_schema()?);
         }
@@ -216,7 +229,7 @@ impl Applier {
         let is_bulk = self.is_bulk();
         self.report_state(report);
         self.rollback()?;
-        // An ALTER or a CREATE INDEX that has failed may have changed the planner's row counts.
+        // A failed ALTER or CREATE INDEX may have changed the planner's row counts.
         if result.iter().flatten().any(has_failed) {
             self.schema_version = None;
         }
@@ -234,14 +247,15 @@ impl Applier {
             || self.writer.counters.total(&self.writer.connection) >= BULK_ROWS
     }
 
-    /// Protects the pages that are written so far from a later `forget_written`.
+    /// Protects the pages written so far from a later `forget_written`.
     pub(super) fn keep_written(&self) {
         if let WriteDestination::Draft(files, _) = &self.destination {
             os::lock(&files.draft).keep();
         }
     }
 
-    /// A rollback of a whole request leaves its data in free pages, which must not reach its entry.
+    /// Discards the draft's pages written since `keep_written`. Rolling back a request leaves its
+    /// data in free pages, and that data must not reach the log entry.
     pub(super) fn forget_written(&self) {
         if let WriteDestination::Draft(files, _) = &self.destination {
             os::lock(&files.draft).forget_written();
@@ -291,7 +305,7 @@ impl Applier {
         Ok(outcome)
     }
 
-    /// Notes the end of a text that the entry records.
+    /// Records the end of one SQL text of the request, for the log entry's record of outcomes.
     pub(super) fn end_text(&self, statement: &Statement, has_succeeded: bool) {
         let mut effects = self.effects.borrow_mut();
         if !has_succeeded && !self.is_in_transaction() {
@@ -300,8 +314,8 @@ impl Applier {
         effects.end_text(statement, has_succeeded);
     }
 
-    /// Notes whether a statement was a bulk change. `total` is the connection's count of rows
-    /// before it.
+    /// Records whether the statement was a bulk change. `total` is the connection's
+    /// `total_changes()` before the statement.
     pub(super) fn note_rows(&self, sql: &str, total: u64) {
         let connection = &self.writer.connection;
         let rows = connection.changes().min(connection.total_changes() - total);
@@ -405,7 +419,8 @@ impl Applier {
         authorizer.as_trusted(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
     }
 
-    /// The connection that has changed a schema plans differently from one that loads it.
+    /// Reloads a changed schema, because the connection that changed a schema would otherwise plan
+    /// queries differently from a connection that loads it.
     fn load_new_schema(&mut self) -> rusqlite::Result<()> {
         let WriteConnection { connection, authorizer, .. } = &self.writer;
         let version = Some(authorizer.as_trusted(|| schema::version(connection))?);
@@ -435,8 +450,9 @@ impl Applier {
         self.size_limit.limit(&self.writer, stamp.database_blocks_max).map(drop)
     }
 
-    /// Gives the connection a session's setting, or with `None` the cluster's. It stays until
-    /// another is needed, because each change makes SQLite compile all statements again.
+    /// Applies a session's foreign key setting to the connection, or the cluster's for `None`. The
+    /// setting stays until a different one is needed, because each change makes SQLite recompile
+    /// all statements.
     pub(super) fn use_foreign_keys(&mut self, of_session: Option<bool>) -> Result<(), Fault> {
         let now = std::mem::replace(&mut self.session_foreign_keys, of_session);
         let wanted = of_session.unwrap_or(self.foreign_keys);
@@ -465,7 +481,7 @@ impl Applier {
         self.control("COMMIT")
     }
 
-    /// Ends the transaction, if SQLite has not done so by itself.
+    /// Rolls back the transaction, unless SQLite has already ended it.
     pub(super) fn rollback(&self) -> Result<(), Fault> {
         if self.writer.connection.is_autocommit() {
             return Ok(());

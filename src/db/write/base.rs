@@ -1,8 +1,12 @@
-//! The committed database: its files, and the cache in front of them. No user SQL runs here.
+//! The committed database: its files, and the write-back cache in front of them. The writer thread
+//! writes the pages of committed entries here, and no user SQL runs on this connection.
 //!
-//! The files are written through `sqlite_dbpage`, so SQLite handles locks, the WAL and readers. Any
-//! b-tree pages that SQLite has parsed must be dropped from its cache before a write. Otherwise it
-//! would use a stale cell list for the new page.
+//! Pages are written through the `sqlite_dbpage` virtual table, so that SQLite handles locks, the
+//! WAL and readers. Any b-tree pages that SQLite has parsed must be dropped from its page cache
+//! before a write, because it would otherwise use a stale cell list for the new page.
+//!
+//! A *step* is the page changes of one entry. This file writes steps directly to the WAL, and
+//! `caching` applies them to the cache.
 
 use std::cell::Cell;
 use std::io::{self, BufRead};
@@ -24,8 +28,8 @@ use crate::db::run::vfs::WriterVfs;
 use crate::db::run::{connection, meanwhile, raw};
 use crate::memory;
 
-/// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section
-/// 1.4).
+/// The page that contains this offset is reserved for SQLite's locks (SQLite: fileformat2.html,
+/// section 1.4).
 pub(in crate::db) const PENDING_BYTE: usize = 1 << 30;
 
 /// The schema's version in page 1 (SQLite: fileformat2.html, section 1.3.9).
@@ -34,7 +38,8 @@ pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
 /// Checks the database's new size in bytes, and may refuse it.
 type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 
-/// The connection that writes pages. It must drop before the cache's files.
+/// The committed database, with the connection that writes its pages. The connection must be
+/// dropped before the cache's files.
 pub(in crate::db) struct BaseDatabase {
     connection: Connection,
     _files: WriterVfs,
@@ -43,10 +48,10 @@ pub(in crate::db) struct BaseDatabase {
     pub(in crate::db) slots: Arc<PageSlots>,
     pub(in crate::db) old_reads: OldReads,
     pub(in crate::db) unflushed_pins: UnflushedPins,
-    /// The WAL file is known to have this much disk space.
+    /// The disk space that is known to be allocated to the WAL file.
     pub(in crate::db) reserved_bytes: u64,
     page_bytes: usize,
-    /// Pages in the files. No other connection changes them.
+    /// The page count of the files. No other connection changes it.
     pages: u32,
     /// Whether the header's page count is still wrong. SQLite corrects it in the first transaction.
     pub(super) has_stale_count: bool,
@@ -54,11 +59,12 @@ pub(in crate::db) struct BaseDatabase {
     has_read_tables: bool,
     /// Page counts that the header may have had before SQLite corrected it.
     stale_counts: Vec<[u8; 4]>,
-    /// Bytes of pages written since the disk last had space for a checkpoint.
+    /// Bytes of pages written since the last check that the disk has space for a checkpoint.
     unchecked_bytes: Cell<usize>,
 }
 
-/// Bytes of pages between two checks of the disk, so that small transactions rarely pay for one.
+/// The free space is checked after this many bytes of pages, so that small transactions rarely pay
+/// for a check.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 
 pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
@@ -67,7 +73,7 @@ pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1
 pub(in crate::db) struct StepChanges<'a> {
     pub(in crate::db) changes: &'a mut dyn BufRead,
     pub(in crate::db) step: ChainStep,
-    /// The index of its entry, if that changes data.
+    /// The index of the step's entry, if that entry changes data.
     pub(in crate::db) change: Option<u64>,
 }
 
@@ -130,6 +136,7 @@ impl BaseDatabase {
         Ok(base)
     }
 
+    /// Returns the page count in the header if it differs from the real page count.
     fn stale_count(&self) -> rusqlite::Result<Option<[u8; 4]>> {
         let mut start = [0; PAGE_COUNT.end];
         self.read(1, &mut start)?;
@@ -220,7 +227,7 @@ impl BaseDatabase {
         self.run("BEGIN IMMEDIATE")
     }
 
-    /// Commits the transaction and shows it to reads, or rolls it back after a fault.
+    /// Commits the transaction and makes it visible to reads, or rolls it back after a fault.
     pub(super) fn end(
         &mut self,
         commit: Result<CommitInfo, Fault>,
@@ -249,14 +256,15 @@ impl BaseDatabase {
         Ok(())
     }
 
-    /// Makes reads use the files as the last commit has left them, with the cache's first `steps`.
+    /// Switches reads to the files as of the last commit, which contains the cache's first `steps`
+    /// steps.
     pub(in crate::db) fn publish_commit(
         &mut self,
         pages: u32,
         steps: u64,
         last_change: Option<u64>,
     ) -> Result<(), Fault> {
-        // It keeps the flushed pages from being freed under the lock.
+        // Holding the old version keeps the flushed pages from being freed under the cache's lock.
         let old = self.cache.version();
         let stored = old.stored.after(pages).map(Arc::new).map_err(|error| {
             Fault::fatal(format!("the WAL index cannot be read after a commit: {error}"))
@@ -309,7 +317,7 @@ pub(super) trait PageFile {
 
     fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()>;
 
-    /// Drops all but the first `pages`. It must come last in a transaction.
+    /// Drops all but the first `pages` pages. This must be the last operation of a transaction.
     fn truncate(&self, pages: u32) -> rusqlite::Result<()> {
         self.connection().prepare_cached(INSERT)?.execute((pages + 1, Null)).map(drop)
     }
@@ -335,14 +343,15 @@ pub(super) struct WrittenSteps {
     commit: CommitInfo,
 }
 
-/// What a transaction leaves behind.
+/// The state of the files after a transaction.
 #[derive(Clone, Copy)]
 pub(super) struct CommitInfo {
-    /// Pages in the database.
+    /// The size of the database in pages.
     pub(super) pages: u32,
-    /// How many of the cache's steps the files hold.
+    /// The number of the cache's steps that the files contain.
     pub(super) steps: u64,
-    /// The last entry that changed data, unless the commit only flushes the cache.
+    /// The last entry that changed data, or `None` if the commit changes none or only flushes the
+    /// cache.
     pub(super) last_change: Option<u64>,
     /// Whether page 1 has changed.
     pub(super) has_first: bool,

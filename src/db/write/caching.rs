@@ -1,7 +1,12 @@
-//! Applies entries to the cache, and flushes the cache into the WAL.
+//! Applies committed entries to the write-back cache, and flushes the cache into SQLite's WAL. Both
+//! run on the writer thread.
 //!
-//! An entry that does not fit, or that changes the file's format, goes to the WAL directly, after a
-//! flush. So does one that fails here for any reason.
+//! A *step* (the page changes of one entry) is first staged: its pages are patched and verified
+//! against the entry's checksum. Only then does the step become visible to reads, so a failure
+//! leaves the cache unchanged. A step that does not fit, changes the file's format or fails for any
+//! other reason is written directly to the WAL instead, after a flush.
+//!
+//! A flush is written in slices, so that the writer can apply entries in between.
 
 use std::cmp::Reverse;
 use std::io::{self, BufRead};
@@ -20,37 +25,39 @@ use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
 use crate::os;
 
-/// The WAL's disk space is reserved in steps of this size, so that few entries pay for it.
+/// The WAL's disk space is reserved in increments of this size, so that few entries pay for it.
 const RESERVED_STEP_BYTES: u64 = 256 << 10;
 
-/// A large step lets the writer save entries and votes this often: about each millisecond.
+/// During a large step, the writer saves Raft entries and votes after this many pages, which is
+/// about once per millisecond.
 const PAGES_BETWEEN_SAVES: usize = 256;
 
 /// Pages with their numbers.
 type NumberedPages = Vec<(u32, Arc<CachedPage>)>;
 
-/// A step that is decoded, and that reads cannot see yet.
+/// A step that has been decoded but is not visible to reads yet.
 struct StagedStep {
     changed: NumberedPages,
-    /// Pages in the database afterwards.
+    /// The database's page count after the step.
     pages: u32,
     nonce: u64,
     has_new_schema: bool,
 }
 
-/// A step that the cache has taken.
+/// A step that has been applied to the cache.
 pub(in crate::db) struct CachedStep {
-    /// How many pages it has changed.
+    /// The number of pages that the step changed.
     pub(in crate::db) changed: usize,
     pub(in crate::db) has_new_schema: bool,
 }
 
-/// Writes the older pages of the cache. A transaction stays open between its slices.
+/// A running flush, which writes the cache's `older` pages. Its transaction stays open between
+/// slices.
 pub(in crate::db) struct Flush {
-    /// Freeing them takes a while, so it is left to whoever drops the flush.
+    /// Freeing these pages is slow, so that work is left to the thread that drops the flush.
     _older: CachedPages,
-    /// The transactions that are left: one for each pinned version, and one for the rest. The next
-    /// one is the last.
+    /// The remaining transactions in reverse order: one for each version that a snapshot has
+    /// pinned, and one for the latest version.
     left: Vec<FlushTransaction>,
 }
 
@@ -67,7 +74,7 @@ impl Flush {
         Some(move |stored: &StoredPages| {
             let mut bytes = vec![0; stored.page_bytes()];
             for (_, page) in &next {
-                // The slice reads it again, and reports an error.
+                // Errors are ignored, because the slice reads the page again and reports them.
                 page.read(&mut bytes).ok();
             }
             let held_by_sqlite = ((WRITER_CACHE_KIB as usize) << 10) / stored.page_bytes();
@@ -78,15 +85,16 @@ impl Flush {
 }
 
 struct FlushTransaction {
-    /// How many pages it writes.
+    /// The number of pages that the transaction writes.
     total: usize,
-    /// The pages that are left. The next one is the last.
+    /// The remaining pages, in reverse order.
     left: NumberedPages,
     commit: CommitInfo,
 }
 
 impl FlushTransaction {
-    /// Leads from the files, or from an earlier version that is written first, to the version `to`.
+    /// Plans the transaction that brings the files to the version `to`. `from` is the version that
+    /// is written before it, if any.
     fn between(from: Option<&CacheVersion>, to: &CacheVersion) -> Self {
         let mut left = NumberedPages::new();
         for pages in [&to.older, &to.newer] {
@@ -110,17 +118,18 @@ impl FlushTransaction {
     }
 }
 
-/// What a connection takes from page 1 before a transaction: the layout of pages, whether there are
-/// pointer maps, and the encoding (SQLite: fileformat2.html, section 1.3).
+/// The fields of page 1 that a connection reads before a transaction: the page layout, whether
+/// there are pointer maps, and the text encoding (SQLite: fileformat2.html, section 1.3).
 fn format_of(first: &[u8]) -> (&[u8], bool, &[u8]) {
     (&first[16..24], first[52..56] != [0; 4], &first[56..60])
 }
 
 impl BaseDatabase {
-    /// Applies a step to the cache, if that then has `pages_max` at most.
+    /// Applies a step to the cache. Returns `None`, and leaves the cache unchanged, if the cache
+    /// would exceed `pages_max` pages or the step must go directly to the WAL for another reason.
     ///
-    /// `frames_before` is how many frames the WAL is expected to have before the newer pages.
-    /// `change` is the index of the step's entry, if that changes data.
+    /// `frames_before` is the number of frames that the WAL is expected to have before the cache's
+    /// `newer` pages. `change` is the index of the step's entry, if that entry changes data.
     pub(in crate::db) fn apply_to_cache(
         &mut self,
         step: (impl BufRead, ChainStep, PreparedPages),
@@ -139,7 +148,7 @@ impl BaseDatabase {
         let count = changed.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;
         past.end_step(nonce, pages);
-        // A map that nobody else holds is changed in place.
+        // Without this reference, the page map can be changed in place instead of being copied.
         drop(version);
         if count > 0 {
             self.cache.publish(|version| {
@@ -184,7 +193,7 @@ impl BaseDatabase {
         }
         loop {
             let next = changes.next_page().ok()?;
-            // The files must get every new page, also one that holds only zeros.
+            // Every new page must reach the files, even if it holds only zeros.
             let gap = last + 1..next.unwrap_or(pages.saturating_add(1));
             for number in gap.filter(|number| *number as usize != unused) {
                 keep(number, Arc::new(self.slots.store(&vec![0; page_bytes])?))?;
@@ -211,14 +220,14 @@ impl BaseDatabase {
             }
             keep(number, Arc::new(self.slots.store(&page)?))?;
         }
-        // Only a flush shrinks the files, and there is none without a page.
+        // Only a flush shrinks the files, and a flush needs at least one cached page.
         let can_flush = pages == version.pages || !changed.is_empty();
         let staged = StagedStep { changed, pages, nonce, has_new_schema };
         (changes.chain() == step.to && can_flush).then_some(staged)
     }
 
-    /// Allocates the WAL up to this many frames. A checkpoint needs a flush, also on a disk that
-    /// another program has filled since.
+    /// Allocates disk space for this many WAL frames, so that the flush before a checkpoint
+    /// succeeds even if another program fills the disk meanwhile.
     fn reserve(&mut self, version: &CacheVersion, frames: usize) -> io::Result<()> {
         let bytes = frames as u64 * (version.page_bytes() + wal::FRAME_HEADER_BYTES) as u64;
         if bytes > self.reserved_bytes {
@@ -229,7 +238,7 @@ impl BaseDatabase {
         Ok(())
     }
 
-    /// Begins to flush all that the cache holds now. Returns `None` if that is nothing.
+    /// Begins to flush all pages that are cached now. Returns `None` if the cache is empty.
     pub(in crate::db) fn begin_flush(&mut self) -> Result<Option<Flush>, Fault> {
         if self.cache.version().cached() == 0 {
             return Ok(None);
@@ -255,8 +264,9 @@ impl BaseDatabase {
         Ok(Some(Flush { _older: older, left }))
     }
 
-    /// Writes up to `count` pages, and commits after the last. Returns whether all is committed.
-    /// After an error the cache still has all pages, and the flush must be dropped.
+    /// Writes up to `count` pages, and commits each transaction after its last page. Returns
+    /// whether the flush is complete. After an error the cache still has all pages, and `flush`
+    /// must be dropped.
     pub(in crate::db) fn flush_some(
         &mut self,
         flush: &mut Flush,
@@ -276,7 +286,8 @@ impl BaseDatabase {
             if commit.pages < self.cache.version().stored.pages() {
                 written = written.and_then(|()| self.truncate(commit.pages).map_err(of));
             }
-            // These pages are applied. Even if no checkpoint fits now, the mark needs them.
+            // Skip the check for free space. These pages are already applied, and the checkpoint
+            // record needs them in the WAL even if a full checkpoint does not fit now.
             self.end(written.map(|()| *commit), &|_| Ok(()))?;
             flush.left.pop();
             if !flush.left.is_empty() {

@@ -1,8 +1,13 @@
-//! Runs a session's steps in the draft.
+//! Runs the statements of a session (a client's logical connection, as in Hrana) in the draft, the
+//! leader's copy-on-write overlay for running SQL.
+//!
+//! A session sends a batch of *steps* to the writer thread as a *call*. The session's pragmas and
+//! temporary tables are put on the shared write connection for the call, and taken off when no
+//! transaction remains open.
 //!
 //! A call holds either statements that commit one by one, or a part of one transaction. It ends
-//! where that would change, and the session sends the other steps in a new call. So a transaction
-//! that stays open has nothing before it that needs an entry.
+//! where that would change, and the session sends the remaining steps in a new call. A transaction
+//! that stays open is therefore never preceded, in the same call, by changes that need a log entry.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -30,17 +35,17 @@ use crate::memory;
 /// The pragma that SQLite turns off at the end of each transaction.
 const DEFER: &str = "defer_foreign_keys";
 
-/// The steps of a batch that are left, with all that is needed to run them again.
+/// The remaining steps of a session's batch, with everything that is needed to run them again.
 pub(crate) struct SessionCall {
     pub(crate) steps: Arc<[SessionStep]>,
     /// For each step before this call, whether it has succeeded.
     pub(crate) succeeded: Vec<bool>,
     pub(crate) context: SessionContext,
-    /// The statements that have opened a transaction which has not written so far.
+    /// The statements that opened the current transaction, if it has not written yet.
     pub(crate) opening: Vec<String>,
-    /// Whether it goes on with the transaction that is open in the draft.
+    /// Whether the call continues the transaction that is open in the draft.
     pub(crate) continues: bool,
-    /// The limit of each statement; 0 means the default.
+    /// The instruction limit of each statement; 0 means the default.
     pub(crate) instructions_max: u64,
     pub(crate) results: ResultBudget,
     pub(crate) is_gone: IsGone,
@@ -48,7 +53,7 @@ pub(crate) struct SessionCall {
 
 /// The result of a call.
 pub(crate) struct CallResult {
-    /// At least one.
+    /// The results of the steps that the call has handled. There is at least one.
     pub(crate) done: Vec<SessionStepResult>,
     pub(crate) context: SessionContext,
     pub(crate) results: ResultBudget,
@@ -60,23 +65,23 @@ pub(crate) struct CallResult {
 /// The state of the transaction after a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallEnd {
-    /// It has committed in the draft, or there was none.
+    /// The transaction has committed in the draft, or there was none.
     Committed,
     Open,
-    /// The SQL has rolled it back.
+    /// The client's SQL has rolled the transaction back.
     RolledBack,
-    /// The node has rolled it back, which the client's SQL does not expect.
+    /// The node has rolled the transaction back, which the client's SQL does not expect.
     Aborted,
     /// Nothing has run, because the database has changed since the transaction read it.
     Stale,
 }
 
-/// What the applier remembers of the session that it serves.
+/// The applier's state for the session that it is serving.
 #[derive(Default)]
 pub(super) struct ActiveSession {
-    /// The statements as the start of a JSON array. Reads are left out.
+    /// The statements for the log entry, as an unterminated JSON array. Reads are omitted.
     record: RecordedStatements,
-    /// The statements that the record lacks.
+    /// A summary of the statements that did not fit into `record`.
     pub(super) summary: Option<RequestSummary>,
     pub(super) outcomes: Vec<Option<u64>>,
     is_read_only: bool,
@@ -88,7 +93,7 @@ impl SessionCall {
         &self.steps[self.succeeded.len()..]
     }
 
-    /// Its one step, if that is a write that needs no state of a connection.
+    /// Returns the call's only step, if that is a write that depends on no connection state.
     pub(super) fn only_write(&self) -> Option<&SessionStep> {
         let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
         let is_alone = !self.continues && self.opening.is_empty();
@@ -99,7 +104,8 @@ impl SessionCall {
         }
     }
 
-    /// A read has the lower of both limits.
+    /// The instruction limit of a step. A read gets the lower of the read limit and the call's
+    /// limit.
     fn limit_of(&self, step: &SessionStep) -> u64 {
         let of_reads = if step.class().may_read() { self.results.read_instructions_max } else { 0 };
         [of_reads, self.instructions_max].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
@@ -110,7 +116,7 @@ impl SessionCall {
         CallResult { done: Vec::new(), context, results, end, asked }
     }
 
-    /// About the bytes that the call takes in an entry.
+    /// Estimates the bytes that the call occupies in a log entry.
     pub(crate) fn recorded_bytes(&self) -> usize {
         let value_bytes = |value: &Value| match value {
             Value::Null | Value::Integer(_) | Value::Real(_) => size_of::<Value>(),
@@ -137,7 +143,8 @@ impl SessionCall {
 }
 
 impl Applier {
-    /// Runs a call. Unless it commits or is the whole of a transaction, it stays out of any entry.
+    /// Runs a call. It is included in a log entry only if it commits, or if it contains a whole
+    /// transaction.
     pub(super) fn call(
         &mut self,
         call: &SessionCall,
@@ -201,7 +208,7 @@ impl Applier {
         Ok(Some(called))
     }
 
-    /// Makes the connection the session's.
+    /// Puts the session's state on the connection.
     fn enter(&mut self, call: &SessionCall, stamp: Stamp) -> Result<(), ExecError> {
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
         self.start(stamp);
@@ -236,7 +243,8 @@ impl Applier {
                 break;
             }
             let done = if is_due {
-                // Nobody would get the rows, or commit. Other writes must not wait for that.
+                // Stop if the client disconnects, because it would neither receive the rows nor
+                // commit, and other writes must not wait for it.
                 let is_for_client = was_open || step.class().may_read();
                 self.writer.meter.watch_client(is_for_client.then(|| Arc::clone(&call.is_gone)));
                 let done = self.run_step(step, call.limit_of(step), called);
@@ -306,7 +314,8 @@ impl Applier {
             Ok(done) => done,
             Err(stop) => SessionStepResult::Failed(self.step_error(stop)?),
         };
-        // The first words do not show every write: a pragma or a function may write too.
+        // The leading keywords do not reveal every write, because a pragma or a function may write
+        // too.
         if self.session.is_read_only && self.has_written() {
             return self.rollback().map(|()| SessionStepResult::Failed(StepError::read_only()));
         }
@@ -324,8 +333,8 @@ impl Applier {
         Ok(done)
     }
 
-    /// Whether a step runs without foreign keys although its session has them on. Warns if that
-    /// leaves out an action which the client may expect.
+    /// Whether a step must run without foreign keys although its session has them enabled. Adds a
+    /// warning if that skips a foreign key action that the client may expect.
     fn spares_foreign_keys(
         &mut self,
         step: &SessionStep,
@@ -396,7 +405,7 @@ impl Applier {
 
 impl ActiveSession {
     fn note(&mut self, statement: &Statement, rows: Option<u64>) {
-        // The error only says that the record is full.
+        // An error only means that the record is full.
         let is_recorded = self.record.push(statement).is_ok();
         if !is_recorded {
             let begin = || RequestSummary::from_position(self.outcomes.len());
@@ -417,7 +426,7 @@ impl ActiveSession {
     }
 }
 
-/// Statements in the form of rqlite's requests, cut at the length that an entry keeps.
+/// Statements in rqlite's JSON request format, truncated at the length that a log entry keeps.
 #[derive(Default)]
 struct RecordedStatements(Vec<u8>);
 

@@ -1,4 +1,5 @@
-//! Encodes a transaction's page changes for a log entry.
+//! Encodes and decodes a *step*: the page changes that one log entry carries. The leader encodes a
+//! step after running SQL, and every node decodes it to patch its own pages.
 //!
 //! ```text
 //! page size, page count afterwards, 8 bytes unique to this step
@@ -12,12 +13,12 @@
 //!
 //! # The chain
 //!
-//! The chain is a running checksum over the old and new content of every changed page. Each entry
-//! advances it by one step. A node that differs in one of these pages computes a checksum that does
-//! not match the entry's, and commits nothing.
+//! The chain is a running checksum over the old and new content of every changed page, and each
+//! step advances it. If one of those pages differs on a node, the node computes a checksum that
+//! does not match the entry's, and commits nothing.
 //!
-//! Every step yields a new checksum, even if it changes no page. So if a step is lost, all steps
-//! built on it are void too.
+//! Every step yields a new checksum, even if it changes no page. If a step is lost, all steps built
+//! on it are therefore invalid too.
 
 use std::io::{self, BufRead, Write};
 
@@ -34,8 +35,8 @@ pub(in crate::db) const PAGE_BYTES_MAX: usize = 65_536;
 /// (SQLite: fileformat2.html, section 1.3).
 pub(super) const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
 
-/// The page count in page 1. SQLite before 3.7.0 left it stale, and a later one corrects it when a
-/// write transaction begins.
+/// The page count in page 1. SQLite before 3.7.0 left it stale, and later versions correct it when
+/// a write transaction begins.
 pub(in crate::db) const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
 /// The checksum of all changes since a database began.
@@ -61,7 +62,7 @@ impl ChainChecksum {
     }
 }
 
-/// The checksums of a page before and after a change, as the chain takes them.
+/// Combines the checksums of a page before and after a change into the value that `add_sums` needs.
 pub(in crate::db) fn sums(sum_before: u32, after: &[u8]) -> u64 {
     u64::from(sum_before) << 32 | u64::from(crc32c::crc32c(after))
 }
@@ -83,7 +84,7 @@ pub(super) struct ChangeEncoder<W> {
     has_changes: bool,
     /// The checksums of the last changed page.
     pub(super) sums: u64,
-    /// Those of the last page. It is kept for its memory.
+    /// The changed byte ranges of the last page. Kept to reuse the allocation.
     runs: Vec<(usize, usize)>,
 }
 
@@ -102,7 +103,7 @@ impl<W: Write> ChangeEncoder<W> {
         Ok(Self { into, chain, last: 0, has_changes: false, sums: 0, runs: Vec::new() })
     }
 
-    /// Adds a page if it has changed. Page numbers must ascend.
+    /// Encodes a page if it has changed, and returns whether it has. Page numbers must ascend.
     pub(super) fn page(&mut self, number: u32, before: &[u8], after: &[u8]) -> io::Result<bool> {
         let runs = &mut self.runs;
         find_runs(before, after, runs);
@@ -136,7 +137,7 @@ impl<W: Write> ChangeEncoder<W> {
 fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
     runs.clear();
     let (old, new) = (before.as_chunks::<64>().0, after.as_chunks::<64>().0);
-    // Most of a page is unchanged, and the processor compares a whole line at once.
+    // Most of a page is unchanged, and the CPU compares a whole cache line quickly.
     for (line, (old, new)) in old.iter().zip(new).enumerate() {
         if is_same_line(old, new) {
             continue;
@@ -156,7 +157,7 @@ fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
     }
 }
 
-/// With `==`, the compiler would call `memcmp` for each line.
+/// Compares two halves, because a plain `==` would compile to a `memcmp` call for each line.
 fn is_same_line(old: &[u8; 64], new: &[u8; 64]) -> bool {
     old.first_chunk::<32>() == new.first_chunk() && old.last_chunk::<32>() == new.last_chunk()
 }
@@ -172,17 +173,18 @@ pub(in crate::db) struct ChangeDecoder<R> {
     pub(super) sums: u64,
     chain: ChainChecksum,
     last: u32,
-    /// The chain and page 1 for each of the other forms that the leader may have had of that page.
+    /// The chain and the patched page 1 for each alternative form that the leader may have had of
+    /// that page. See `patch_first`.
     others: Vec<(ChainChecksum, Vec<u8>)>,
 }
 
-/// The size of the database after a step, from its header.
+/// Reads the size of the database after a step from the step's header.
 pub(crate) fn database_bytes_after(step: impl BufRead) -> Option<u64> {
     let header = ChangeDecoder::new(step, ChainChecksum::default()).ok()?;
     Some(header.page_bytes as u64 * u64::from(header.pages))
 }
 
-/// Returns the page size of a step and consumes nothing.
+/// Returns the page size of a step without consuming any input.
 pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
     usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
 }
@@ -224,7 +226,7 @@ impl<R: BufRead> ChangeDecoder<R> {
         self.patch_each(page, &mut [])
     }
 
-    /// Passes over those changes. The chain is wrong afterwards.
+    /// Skips the changes for the page that `next_page` returned. The chain is wrong afterwards.
     pub(in crate::db) fn skip(&mut self) -> io::Result<()> {
         let buffered = self.from.fill_buf()?;
         let mut rest = buffered;
@@ -237,14 +239,14 @@ impl<R: BufRead> ChangeDecoder<R> {
         skip_runs(&mut self.from)
     }
 
-    /// Passes over the changes of a page whose checksums are known.
+    /// Skips the changes of a page whose checksums are known, and keeps the chain correct.
     pub(super) fn skip_known(&mut self, sums: u64) -> io::Result<()> {
         self.chain.add_sums(self.last, sums);
         self.skip()
     }
 
-    /// Like `patch`, for page 1. Release 0.2.0 could compute its changes from a header whose
-    /// page count was still stale. So the page is also patched with each of these counts in it.
+    /// Like `patch`, for page 1. Release 0.2.0 could compute its changes from a header whose page
+    /// count was still stale, so a copy of the page is also patched for each count in `stale`.
     pub(super) fn patch_first(&mut self, page: &mut [u8], stale: &[[u8; 4]]) -> io::Result<()> {
         let with_count =
             |count: &[u8; 4]| [&page[..PAGE_COUNT.start], count, &page[PAGE_COUNT.end..]].concat();
@@ -282,7 +284,8 @@ impl<R: BufRead> ChangeDecoder<R> {
         Ok(())
     }
 
-    /// Returns the other form of page 1 with which the chain is `expected`, if there is one.
+    /// Returns the alternative form of page 1 that makes the chain equal `expected`, if there is
+    /// one.
     pub(super) fn other_first(self, expected: ChainChecksum) -> Option<Vec<u8>> {
         self.others.into_iter().find(|(chain, _)| *chain == expected).map(|(_, page)| page)
     }
@@ -293,7 +296,7 @@ impl<R: BufRead> ChangeDecoder<R> {
     }
 }
 
-/// Passes over the changes of one page.
+/// Skips the changes of one page.
 fn skip_runs(from: &mut impl BufRead) -> io::Result<()> {
     for _ in 0..read_number(from)? {
         read_number(from)?;

@@ -1,4 +1,6 @@
-//! Opens an applier's connection. A request with temporary objects makes it open a new one.
+//! Describes where an `Applier` (which runs the SQL of write requests) writes, and opens its
+//! connection. The applier keeps the description, because it opens a new connection after a request
+//! that has left temporary objects.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,9 +18,11 @@ pub(in crate::db) enum WriteDestination {
     /// A standalone file, or a virtual database.
     File(PathBuf),
     Memory,
-    /// The leader's draft, with a recorder if changes are captured.
+    /// The draft (the leader's copy-on-write overlay), with a recorder if change data capture is
+    /// on.
     Draft(draft::DraftFiles, Option<Arc<ChangeRecorder>>),
-    /// A draft for SQL from the log. All nodes must run it alike, so it has no extensions.
+    /// A draft for old log entries that hold SQL. Every node must run that SQL identically, so the
+    /// connection has no extensions.
     Legacy(draft::DraftFiles),
 }
 

@@ -1,5 +1,10 @@
-//! The leader's half of page replication: runs requests in the draft, and encodes the changed pages
-//! as log entries. `page_entries` applies those entries on every node.
+//! The leader's half of page replication: runs requests in the draft (a copy-on-write overlay of
+//! the database), and encodes the changed pages as log entries. `page_entries` applies those
+//! entries on every node.
+//!
+//! The writer thread passes its queued requests to `draft_entries`, which runs as many as fit into
+//! one entry. The draft is created on demand and is kept between calls, so new requests can run on
+//! top of entries that are not committed yet. Any fault discards the draft.
 
 use std::io::BufRead;
 use std::path::Path;
@@ -26,14 +31,14 @@ use crate::raft::EntryId;
 /// Maximum number of requests that share a transaction in the draft.
 const TASKS_AT_ONCE: usize = 16;
 
-/// An entry takes no more requests once its changed pages exceed this size.
+/// No more requests are added to an entry once its changed pages exceed this size.
 const BYTES_AT_ONCE: usize = 1 << 20;
 
-/// Work between the instructions of a statement. It runs thousands of times a second. It may pin
-/// snapshots, but must not apply entries or run SQL.
+/// A callback that runs between the instructions of a statement, thousands of times a second. It
+/// may pin snapshots, but must not apply entries or run SQL.
 ///
-/// A flush moves pages from the cache into the files, and changes none of them. The draft looks for
-/// each page anew. So a snapshot can be pinned in the middle of a statement.
+/// Pinning in the middle of a statement is safe, because a flush only moves pages from the cache
+/// into the files without changing them, and the draft looks up each page again on every read.
 pub(crate) type PauseHook<'p> = &'p mut dyn FnMut(&mut StateMachine);
 
 /// A draft and its connection. The connection is dropped first.
@@ -45,7 +50,7 @@ pub(in crate::db) struct OpenDraft {
 /// Which of the draft's changes go into an entry.
 #[derive(Clone, Copy)]
 pub(in crate::db) enum DraftPart {
-    /// Those before the last request.
+    /// The changes up to the last `keep`, which excludes the last request.
     Kept,
     All,
 }
@@ -54,7 +59,7 @@ pub(in crate::db) enum DraftPart {
 pub struct Drafted {
     /// One result per request run. Later requests are not run once the entry is large enough.
     pub applied: Vec<Applied>,
-    /// One for each of `applied`. It is `None` if all values of the request were written.
+    /// One for each element of `applied`. `None` if all values of the request were written.
     pub(crate) effects: Vec<Option<Box<RequestEffects>>>,
     /// The checksums of the database before and after.
     pub checksums: (u64, u64),
@@ -62,7 +67,7 @@ pub struct Drafted {
     pub has_changes: bool,
     /// Disk space in bytes needed to apply and checkpoint these and earlier unapplied changes.
     pub room_needed: u64,
-    /// The part of `room_needed` that only the checkpoint takes.
+    /// The part of `room_needed` that only the checkpoint needs.
     pub(crate) grown_bytes: u64,
     /// Bytes of events at the end of the changes, if changes are captured.
     pub event_bytes: Option<u64>,
@@ -131,11 +136,12 @@ impl StateMachine {
         self.draft_entries(&requests, false, &mut |_| ()).map(|(mut parts, _)| parts.remove(0))
     }
 
-    /// Like `draft`. Returns up to two entries, and the results of the calls.
+    /// Like `draft`, but returns up to two entries, and the results of the session calls.
     ///
-    /// With `isolates_bulk`, a request that changes the schema or many rows gets its own entry,
-    /// so that it can be taken back alone. A call gets none if its transaction stays open, or if it
-    /// has rolled back what earlier calls did. Either is the last to run.
+    /// With `isolates_bulk`, a request that changes the schema or many rows gets its own entry, so
+    /// that it can be reverted alone. A session call gets no entry if its transaction stays open,
+    /// or if it has rolled back the work of earlier calls. No further request runs after any of
+    /// these.
     pub(crate) fn draft_entries(
         &mut self,
         requests: &[DraftRequest<'_>],
@@ -159,13 +165,14 @@ impl StateMachine {
         self.drafting.as_ref().is_some_and(|drafting| drafting.applier.is_in_transaction())
     }
 
-    /// Whether the draft builds on no entry that is still to be applied.
+    /// Whether all entries that the draft builds on have been applied.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.drafting.as_ref().is_none_or(|drafting| os::lock(&drafting.draft).is_caught_up())
     }
 
-    /// Charges the work for some requests to the memory budget. A request that could have fitted
-    /// keeps nothing, because any of its statements may have failed through no fault of its own.
+    /// Runs `work` and charges its memory to `job`. If memory ran short although the work was
+    /// within its own limit, the draft is discarded, because any statement may have failed through
+    /// no fault of its own.
     pub(in crate::db) fn within_budget<T>(
         &mut self,
         mut job: MemoryJob,
@@ -187,7 +194,8 @@ impl StateMachine {
         pause: PauseHook<'_>,
     ) -> Result<(Vec<Drafted>, Vec<CallResult>), Fault> {
         self.begin_requests()?;
-        // The earlier calls of an open transaction had jobs of their own.
+        // Earlier calls of an open transaction ran as separate jobs, so charge their pages to this
+        // one.
         let owed = os::lock(&self.drafting()?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
         let (mut kept, mut called) = (CommittedGroup::default(), Vec::new());
@@ -208,7 +216,7 @@ impl StateMachine {
             kept.applied.extend(committed.applied);
             kept.effects.extend(committed.effects);
             let is_full = self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64;
-            // The requests behind a long one may have timed out meanwhile.
+            // The requests queued behind a long one may have timed out meanwhile.
             if is_full || self.drafting()?.applier.writer.meter.is_long_since(began) {
                 break;
             }
@@ -286,7 +294,8 @@ impl StateMachine {
         })
     }
 
-    /// Frees the draft's disk space. Nothing can run on top of its changes until they are applied.
+    /// Frees the draft's disk space. No request can run on top of its changes until they are
+    /// applied.
     pub(crate) fn evict_draft(&mut self) {
         if let Some(drafting) = &self.drafting
             && !drafting.applier.is_in_transaction()
@@ -360,7 +369,8 @@ impl StateMachine {
 }
 
 impl OpenDraft {
-    /// Adds the latest requests to the kept part of the entry. Returns the bytes of its pages.
+    /// Adds the latest requests to the kept part of the entry. Returns the size of the entry's
+    /// pages so far.
     pub(in crate::db) fn keep(&self) -> u64 {
         if let Some(recorder) = self.applier.destination.recorder() {
             recorder.keep();
@@ -461,7 +471,7 @@ mod tests {
         }
     }
 
-    /// This holds even if neither step changed a page.
+    /// The second step is void even if neither step changed a page.
     #[test]
     fn a_step_behind_one_that_was_lost_is_void() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,9 +1,10 @@
-//! Runs several requests in one transaction, which is much faster than a commit for each statement.
+//! Group commit: runs several write requests in one SQLite transaction, which is much faster than
+//! committing each statement.
 //!
-//! The transaction commits only if every statement in it has succeeded. What SQLite keeps of a
-//! failed statement depends on whether a transaction is open. So a failure rolls everything back,
-//! and its request runs alone. A bulk request, which changes the schema or many rows, always runs
-//! alone.
+//! Each request must get the result that it would get alone. What SQLite keeps of a failed
+//! statement depends on whether a transaction is open, so the shared transaction commits only if
+//! every statement succeeds. After a failure everything is rolled back, and the failed request runs
+//! alone. A bulk request, which changes the schema or many rows, always runs alone.
 
 use std::ops::Range;
 
@@ -16,8 +17,9 @@ use crate::db::run::query_log;
 use crate::db::running;
 use crate::db::sql::scan;
 
-/// A statement behind other requests is given up after about a millisecond, and its request runs
-/// alone. A longer one gains nothing from sharing, and a rollback would make it run twice.
+/// A statement that follows other requests in a group is abandoned after this many instructions
+/// (about a millisecond), and its request runs alone. A longer statement gains nothing from
+/// sharing, and a rollback would make it run twice.
 const INSTRUCTIONS_MAX: u64 = 100_000;
 
 /// How an attempt to share a transaction has ended.
@@ -28,7 +30,8 @@ enum GroupOutcome {
 }
 
 impl Applier {
-    /// Runs the first requests, at least one. `runs_alone` remembers which have failed to share.
+    /// Runs one or more requests from the start of `requests`. `runs_alone` remembers which
+    /// requests have failed to share a transaction.
     pub(super) fn apply_next(
         &mut self,
         requests: &[DraftRequest<'_>],
@@ -53,7 +56,8 @@ impl Applier {
                     DraftRequest::Call(stamp, call, _) => self.call(call, stamp),
                 };
             }
-            // A replay cannot forget spilled pages after a rollback, so it keeps the large cache.
+            // A replay of legacy SQL entries cannot discard spilled pages after a rollback, so it
+            // keeps the large page cache.
             self.writer.size_cache(!self.writer.authorizer.is_legacy());
             let run = || self.run_group(&requests[..count]);
             let outcome =
@@ -66,8 +70,9 @@ impl Applier {
         }
     }
 
-    /// Whether the request leaves the transaction alone, and its commit has no work of its own.
-    /// Deferred foreign keys are checked at the commit, and some virtual tables write then.
+    /// Whether the request can share a transaction: it must not control the transaction, and its
+    /// commit must do no work. Deferred foreign keys are checked at the commit, and some virtual
+    /// tables write then.
     fn can_share(&self, request: DraftRequest<'_>) -> bool {
         let (authorizer, cluster) = (&self.writer.authorizer, self.foreign_keys);
         let foreign_keys = request.foreign_keys().unwrap_or(cluster);
@@ -82,7 +87,7 @@ impl Applier {
         }
         match request {
             DraftRequest::Batch(Task { batch, .. }, ..) => {
-                // A long transaction is a bulk request, and would only delay those behind it.
+                // A long transaction is a bulk request, and would only delay the requests after it.
                 let is_long = batch.statements.len() as u64 >= BULK_ROWS;
                 !(batch.transaction && (is_long || authorizer.is_legacy()))
                     && batch.statements.iter().all(is_plain)
@@ -112,13 +117,13 @@ impl Applier {
         self.rollback()?;
         self.forget_written();
         self.counts.set(counts);
-        // The attempt has changed nothing, so other connections have nothing to learn.
+        // The attempt has changed nothing, so other connections need not reload statistics.
         self.writer.authorizer.analyzed.take();
         self.clean_up()?;
         ended
     }
 
-    /// Runs requests in the open transaction, and says whether it may commit.
+    /// Runs requests in the open transaction. The outcome tells the caller whether to commit.
     fn share(&mut self, requests: &[DraftRequest<'_>]) -> Result<GroupOutcome, Fault> {
         let (mut committed, began) = (CommittedGroup::default(), self.writer.meter.periods());
         for (position, request) in requests.iter().enumerate() {

@@ -1,8 +1,12 @@
-//! Idempotency keys: a request that is sent again with the same key runs only once.
+//! Idempotency keys: a request that is sent again with the same key runs only once, and gets the
+//! stored response (its *answer*).
 //!
-//! The keys are rows of a table, see [`keys`]. A row is written in the draft with its request,
-//! so both are in one entry. A repeat has an entry too, which changes nothing. So it is answered
-//! only after the first has committed.
+//! The keys are rows of a table in the database, see [`keys`]. The leader writes the row together
+//! with the request's changes, so both are in one log entry. A repeated request also gets an entry,
+//! which changes nothing, so that it is answered only after the original has committed.
+//!
+//! The table is bounded by counting *slots*. A row's `place` is the previous maximum plus the
+//! number of slots that its answer needs.
 
 use std::sync::Mutex;
 
@@ -19,28 +23,30 @@ use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, Rows, StatementResult};
 use crate::os;
 
-/// A key is kept at least this long. A script can then repeat its request on the next morning.
+/// A key is kept at least this long, so that a script can repeat its request the next morning.
 pub(crate) const AGE_SECONDS: i64 = 24 * 3600;
 
-/// The bytes of an answer that take one slot in the table. An ordinary answer takes one.
+/// The bytes of an answer per slot. An ordinary answer needs one slot.
 const SLOT_BYTES: usize = 256;
 
-/// The slots of all keys: eleven keys a second for a day. The table then has about 200 MB.
+/// The slots of all keys together: enough for eleven keys a second for a day, in about 200 MB.
 pub(crate) const SLOTS_MAX: i64 = 1_000_000;
 
-/// The newest slots stay whatever their age, because a machine's clock may jump when it is set.
+/// This many of the newest slots are kept regardless of age, because the clock may jump when set.
 const SLOTS_KEPT: i64 = 1000;
 
-/// Limit on a kept answer. It holds the counts of about 50,000 statements.
+/// The size limit of a stored answer, which is enough for the counts of about 50,000 statements.
 pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Old keys that each new one removes. More than one lets the table shrink, and few cost little.
+/// The number of expired keys that each new key deletes. More than one lets the table shrink, and a
+/// small number keeps the cost low.
 const FORGOTTEN_AT_ONCE: i64 = 4;
 
 /// In these statements, `KEYS` stands for the table.
 const FIND: &str = "SELECT request, answer FROM main.KEYS WHERE user = ?1 AND key = ?2";
 
-/// A row whose `request` has eight bytes is the position in a followed file, and never expires.
+/// A row whose `request` has eight bytes stores the read position of an import that follows a file,
+/// and never expires.
 const IS_FULL: &str = "SELECT (SELECT max(place) FROM main.KEYS) - place >= ?1 \
     AND at >= ?2 FROM main.KEYS WHERE length(request) != 8 ORDER BY place LIMIT 1";
 
@@ -53,7 +59,7 @@ const INSERT: &str = "INSERT INTO main.KEYS(place, user, key, at, request, answe
 
 pub(crate) const KEY_RULE: &str = "a key has 1 to 255 printable ASCII characters";
 
-/// The length is the usual limit of other APIs.
+/// Whether `name` is a valid key. The length limit is the usual one in other APIs.
 pub(crate) fn is_key(name: &str) -> bool {
     (1..=255).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
@@ -61,28 +67,29 @@ pub(crate) fn is_key(name: &str) -> bool {
 /// The key of a request.
 #[derive(Debug)]
 pub(crate) struct IdempotencyKey {
-    /// Empty if everybody may write.
+    /// Empty if anonymous clients may write.
     pub(crate) user: String,
     pub(crate) name: String,
-    /// The SHA-256 of all that decides what the request does.
+    /// The SHA-256 of everything that determines what the request does.
     pub(crate) request: [u8; 32],
-    /// What the last run has found. `None` if the request itself has run.
+    /// Set by each run: the reason why the request was skipped, or `None` if it ran.
     pub(crate) skip_reason: Mutex<Option<SkipReason>>,
 }
 
 /// Why a request with a key has changed nothing.
 #[derive(Debug, PartialEq)]
 pub(crate) enum SkipReason {
-    /// It has run before, with these outcomes.
+    /// The request has run before, with these outcomes.
     Repeat(Vec<Outcome>),
+    /// The key was already used for a different request.
     OtherRequest,
     TableFull,
     AnswerTooLarge,
-    /// SQLite's message about a table of that name which is not ours.
+    /// SQLite's error message about a user table that has the key table's name.
     BadTable(String),
 }
 
-/// A result as the table keeps it, in JSON.
+/// A statement's result as the table stores it, in JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredResult {
@@ -97,7 +104,7 @@ enum StoredValue {
     Null,
     Integer(i64),
     Text(String),
-    /// As text, because JSON has no infinity.
+    /// Stored as text, because JSON has no infinity.
     Real {
         real: String,
     },
@@ -107,7 +114,8 @@ enum StoredValue {
 }
 
 impl Applier {
-    /// Runs a request unless its key is known. If the key cannot be kept, the fault ends the draft.
+    /// Runs a request unless its key is already stored. If the key cannot be stored, this returns a
+    /// fault, which discards the draft and with it the request's changes.
     pub(super) fn run_once(
         &mut self,
         task: &Task<'_>,
@@ -147,7 +155,8 @@ impl Applier {
         now: i64,
         answer: &str,
     ) -> Result<Option<SkipReason>, Fault> {
-        // The database may grow by a key beyond its limit. Else a DELETE with a key could fail.
+        // A key may grow the database beyond its size limit, because a DELETE with a key could
+        // otherwise fail.
         self.size_limit.limit(&self.writer, 0)?;
         self.begin()?;
         let connection = &self.writer.connection;
@@ -165,7 +174,8 @@ impl Applier {
         self.clean_up().map(|()| skip_reason)
     }
 
-    /// Gives our keys the plain name back after a dump, because a node of 0.4.0 may lead.
+    /// Moves the keys back to the plain table name after a dump was loaded, because a node of
+    /// release 0.4.0 may become leader.
     pub(super) fn end_dump(&self) -> rusqlite::Result<()> {
         let connection = &self.writer.connection;
         if connection.dump.take().has_taken_plain_name && !keys::tables(connection)?.is_empty() {
@@ -178,7 +188,8 @@ impl Applier {
         gathering::gather(&self.writer.connection, &self.writer.authorizer, wanted)
     }
 
-    /// A load into a database without tables sets the keys back with the data.
+    /// Deletes all keys if the database has no user tables, so that a load into an empty database
+    /// resets the keys together with the data.
     pub(super) fn forget_keys_if_empty(&self) -> rusqlite::Result<()> {
         let connection = &self.writer.connection;
         if gathering::has_user_tables(connection)? {
@@ -188,7 +199,7 @@ impl Applier {
         }
     }
 
-    /// The name that our own keys have.
+    /// The current name of the key table, if there is one.
     pub(super) fn key_table(&self) -> rusqlite::Result<Option<&'static str>> {
         Ok(keys::tables(&self.writer.connection)?.first().copied())
     }
@@ -202,7 +213,8 @@ fn prepare<'c>(
     connection.prepare_cached(&sql.replace("KEYS", table))
 }
 
-/// Release 0.4.0 has also kept keys in a table that a user had altered or rebuilt.
+/// Whether `table` has the columns of a key table. Release 0.4.0 also stored keys in a table that a
+/// user had altered or rebuilt.
 fn may_hold_keys(connection: &Connection, table: &str) -> rusqlite::Result<bool> {
     ["place", "user", "key", "at", "request", "answer"].into_iter().try_fold(true, |all, column| {
         Ok(all && connection.column_exists(Some("main"), table, column)?)
@@ -240,7 +252,7 @@ fn bad_table(error: rusqlite::Error) -> Result<Option<SkipReason>, Fault> {
     fault::classify(&error).map(|message| Some(SkipReason::BadTable(message)))
 }
 
-/// Returns `None` if the answer is too large to keep.
+/// Encodes an answer as JSON. Returns `None` if it is too large to store.
 fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<String> {
     let value = |value: &Value| match value {
         Value::Null => StoredValue::Null,
@@ -259,7 +271,7 @@ fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<Str
             StoredResult::Rows { columns: columns.clone(), types: declared.clone(), values }
         }
     };
-    // The JSON is copied twice more, so what is far too large is not even encoded.
+    // The JSON would be copied twice more, so an answer that is far too large is not even encoded.
     if outcomes.clone().map(Outcome::bytes).sum::<u64>() > 4 * ANSWER_BYTES_MAX as u64 {
         return None;
     }

@@ -1,6 +1,8 @@
-//! Runs a session's step that holds many INSERTs, such as the rows of a dump.
+//! Runs a step of a session's batch that holds many INSERT statements, such as the rows of a dump.
 //!
-//! The rows, the counters and the error must be those of a step for each statement.
+//! The first INSERT runs normally. The following INSERTs of the same shape then take a faster path
+//! (`Executor::rows_like`). The rows, the counters and any error must be the same as if each
+//! statement were a separate step.
 
 use std::time::Instant;
 
@@ -18,7 +20,7 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
 
-/// The text whose values are copied at a time. The memory budget does not count that copy.
+/// The most SQL text whose values are copied at a time. The memory budget does not count that copy.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 impl Applier {
@@ -61,8 +63,9 @@ impl Applier {
         Ok(SessionStepResult::Failed(StepError { inserts_done, ..failure }))
     }
 
-    /// Runs the rows like `done` that begin `text`, unless the log entry or the query log needs the
-    /// SQL of each.
+    /// Runs the INSERTs at the start of `text` that have the same shape as `done`. Does nothing if
+    /// the log entry or the query log needs the SQL of each statement. Returns the inserted rows,
+    /// and the error that stopped the run, if any.
     fn run_like(
         &mut self,
         done: &Statement,

@@ -1,10 +1,16 @@
-//! A plain SQLite file that follows the database, for readers in other processes.
+//! A mirror: a plain SQLite file that the client keeps up to date with the cluster's database, for
+//! readers in other processes.
 //!
-//! It is written through `sqlite_dbpage` in WAL mode, so readers see whole entries and never wait.
-//! Its pages are the node's, but for the schema's version. A restore can bring another schema with
-//! the same version, which readers would not notice. So the mirror counts its own.
+//! The mirror first synchronises by a delta against its page checksums (`resync`), and then applies
+//! the page changes of each log entry (`follow`). It is written through `sqlite_dbpage` in WAL
+//! mode, so readers see whole entries and never wait.
 //!
-//! A response for a mirror has numbers of eight bytes, in little-endian order:
+//! Its pages equal the node's, except for the schema version. A restore can bring a different
+//! schema with the same version, which readers would not notice, so the mirror keeps its own
+//! counter.
+//!
+//! The numbers in the server's responses have eight bytes, in little-endian order. A *step* is the
+//! page changes of one entry, and the *chain* is the running checksum over all steps.
 //!
 //! | response | content |
 //! |---|---|
@@ -12,8 +18,9 @@
 //! | to a position | the last entry covered, the last one applied, then steps |
 //! | a step | its entry, the chain after it, the length of its changes, the changes |
 //!
-//! Its weak `ETag` has the database's lineage for checksums, and else only the newest term
-//! range. Followers of every release relay that header. A leader of release 0.4.0 sends none.
+//! The response's weak `ETag` holds the database's lineage in reply to checksums, and otherwise
+//! only the newest term range. Followers of every release relay that header. A leader of release
+//! 0.4.0 does not send it.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead, Read};
@@ -40,13 +47,13 @@ use crate::db::run::{raw, schema};
 use crate::db::session::copy_all;
 use crate::os::fs::{self, File, OpenOptions};
 
-/// Ends the name of the file that marks a mirror.
+/// The suffix of the file that identifies a database as a mirror.
 pub(crate) const LOCK_ENDING: &str = "-mirror";
 
-/// How long another writer or a reader may hold the mirror up, before it tries again.
+/// How long the mirror waits for another writer or a reader before it tries again.
 const BUSY_MAX: Duration = Duration::from_secs(2);
 
-/// A larger WAL is copied into the file, and shrinks to this size. It is SQLite's usual one.
+/// A larger WAL is checkpointed and shrunk to this size, which is SQLite's usual WAL size.
 const WAL_BYTES_KEPT: u64 = 4 << 20;
 
 /// Offsets in the header, and its length (SQLite: fileformat2.html, 1.3).
@@ -55,10 +62,11 @@ const JOURNAL_MODE_AT: u64 = 18;
 const ENCODING_AT: usize = 59;
 const HEADER_BYTES: usize = 100;
 
-/// Which state of which database a mirror has.
+/// Identifies the database state that a mirror holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MirrorPosition {
-    /// A checksum of the cluster's name. Two clusters may load different files at one index.
+    /// A checksum of the cluster's name, because two clusters may load different files at one
+    /// index.
     pub(crate) cluster: u64,
     pub(crate) index: u64,
     pub(crate) chain: u64,
@@ -99,7 +107,7 @@ fn decode<const N: usize>(from: &mut dyn Read) -> io::Result<[u64; N]> {
     Ok(bytes.map(u64::from_le_bytes))
 }
 
-/// Why a mirror was not updated. It still holds whole entries.
+/// Why a mirror was not updated. The file still holds the state after a whole entry.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MirrorError {
     #[error("it was changed by another program, or is damaged")]
@@ -136,13 +144,13 @@ pub(crate) struct Mirror {
     path: PathBuf,
     page_bytes: usize,
     pages: u32,
-    /// Page 1 as the node has it, and the version of the schema that the file has instead.
+    /// Page 1 as the node has it, and the schema version that the file has instead.
     first: RefCell<(Vec<u8>, u32)>,
-    /// What shows another program's write, as the last commit has left it.
+    /// The fingerprint after the last commit, used to detect writes by other programs.
     fingerprint: MirrorFingerprint,
 }
 
-/// The signs by which a write of another program is noticed.
+/// The properties that change when another program writes to the mirror.
 #[derive(Default, PartialEq, Eq)]
 struct MirrorFingerprint {
     /// SQLite's count of the commits of other connections.
@@ -168,22 +176,23 @@ impl FileStat {
 }
 
 /// Puts a new copy of the database into WAL mode, so that [`Mirror::open`] will not write to it.
-/// Returns its state for [`Mirror::was_opened_as`].
+/// Returns the file's metadata for [`Mirror::was_opened_as`].
 pub(crate) fn seal(copy: &File) -> io::Result<FileStat> {
     copy.write_all_at(&WAL_BYTES, JOURNAL_MODE_AT)?;
     Ok(FileStat::new(&copy.metadata()?))
 }
 
-/// An open connection cannot follow a change of the page size or the encoding. A database without
-/// a table may have no encoding yet, and its readers assume UTF-8.
+/// Whether two versions of page 1 differ in page size or text encoding, which an open connection
+/// cannot follow. A database without a table may have no encoding yet, and its readers assume
+/// UTF-8.
 fn has_other_layout(first: &[u8], other: &[u8]) -> bool {
     let layout =
         |page: &[u8]| [page[PAGE_SIZE_AT], page[PAGE_SIZE_AT + 1], page[ENCODING_AT].max(1)];
     layout(first) != layout(other)
 }
 
-/// Copies one state of a mirror that another process may write. It needs only the right to read.
-/// `to` is an empty file.
+/// Copies a consistent state of a mirror that another process may be writing. Needs only read
+/// permission. `to` must be an empty file.
 pub(crate) fn copy_live(mirror: &Path, to: &Path) -> rusqlite::Result<()> {
     let from = Connection::open_with_flags(mirror, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     let mut to = copy::open(to)?;
@@ -191,16 +200,16 @@ pub(crate) fn copy_live(mirror: &Path, to: &Path) -> rusqlite::Result<()> {
 }
 
 impl Mirror {
-    /// Opens a file of any content. Only [`Self::resync`] makes it a mirror.
+    /// Opens a database file with any content. Only [`Self::resync`] makes the file a mirror.
     pub(crate) fn open(path: &Path) -> Result<Self, MirrorError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        // SQLite would take a name that begins with "file:" for a URI.
+        // SQLite would treat a name that begins with "file:" as a URI.
         let connection = Connection::open_with_flags(Path::new(".").join(path), flags)?;
         connection.busy_timeout(BUSY_MAX)?;
         raw::forbid_auto_vacuum(&connection);
-        // The WAL and its index stay, because a reader without the right to write cannot make them.
+        // Keep the WAL and its index, because a reader without write permission cannot create them.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-        // A writable schema may be a damaged one.
+        // With `writable_schema`, SQLite also opens a file whose schema is damaged.
         connection.execute_batch(&format!(
             "PRAGMA writable_schema=ON; PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;
              PRAGMA wal_autocheckpoint=0; PRAGMA journal_size_limit={WAL_BYTES_KEPT}"
@@ -223,8 +232,9 @@ impl Mirror {
         main == Some(sealed) && wal.is_none_or(|wal| wal.bytes == 0)
     }
 
-    /// Closes the file, and writes its header again, so that it opens even if that was destroyed.
-    /// Returns false if its name has gone to another file.
+    /// Closes the file, and rewrites its header if that was destroyed, so that the file can be
+    /// opened again. Returns false if the path now refers to another file or the header cannot be
+    /// written.
     pub(crate) fn close(self) -> bool {
         let inode = self.inode();
         let Self { connection, path, first, .. } = self;
@@ -249,7 +259,7 @@ impl Mirror {
         })
     }
 
-    /// The checksums for a delta.
+    /// The page checksums that the server needs to compute a delta.
     pub(crate) fn checksums(&self) -> Result<Vec<u8>, MirrorError> {
         let (length, mut sums) = (u64::from(self.pages) * self.page_bytes as u64, Vec::new());
         let _snapshot = self.connection.unchecked_transaction()?;
@@ -257,12 +267,12 @@ impl Mirror {
         read.map(|_| sums).map_err(|_| MirrorError::Unusable)
     }
 
-    /// Whether it is known to have no table.
+    /// Whether the mirror is known to have no tables.
     pub(crate) fn is_empty(&self) -> bool {
         schema::is_empty(&self.connection).unwrap_or(false)
     }
 
-    /// Writes one file that also has the pages of the WAL.
+    /// Writes the whole database to `file`, including the pages in the WAL.
     pub(crate) fn copy_to(&self, file: &mut File) -> io::Result<()> {
         let _snapshot = self.connection.unchecked_transaction().map_err(io::Error::other)?;
         io::copy(&mut self.content(), file).map(drop)
@@ -293,7 +303,8 @@ impl Mirror {
                 if number == 1 && has_other_layout(&page, &old) {
                     return Err(MirrorError::Unusable);
                 } else if number == 1 {
-                    // No version of the node's is like this one, so readers get a new one.
+                    // Forget page 1, so that `insert` sees a new schema version and readers reload
+                    // the schema.
                     mirror.first.borrow_mut().0.clear();
                 }
                 if number == 1 || number > mirror.pages || page != old {
@@ -303,11 +314,12 @@ impl Mirror {
             writing.pages = pages;
             Ok(())
         })?;
-        // A WAL that was damaged must not be needed again.
+        // Empty the WAL, because it may have been damaged and must not be needed again.
         self.checkpoint("TRUNCATE")
     }
 
-    /// Only this changes the file itself. Readers or a full disk may put it off.
+    /// Copies the WAL into the main file, which nothing else here changes. Readers or a full disk
+    /// may delay the copy.
     pub(crate) fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
         if self.check_untouched().is_ok() {
             self.connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")).ok();
@@ -324,7 +336,8 @@ impl Mirror {
         self.fingerprint.main.map(|file| file.inode)
     }
 
-    /// Applies the response to a position. Returns whether the node had no later entries.
+    /// Applies the server's response to the position `at`, and advances `at`. Returns whether the
+    /// mirror has caught up with the node.
     pub(crate) fn follow(
         &mut self,
         at: &mut MirrorPosition,
@@ -341,7 +354,8 @@ impl Mirror {
                         ChainStep { from: ChainChecksum(reached.chain), to: ChainChecksum(chain) };
                     let mut changes = (&mut *from).take(bytes);
                     let taken = writing.apply(&mut changes, step, &mut UndoRecorder::default());
-                    // A response that has broken off says nothing about the file.
+                    // Drain the step first, so that a broken connection is not mistaken for a
+                    // changed file.
                     io::copy(&mut changes, &mut io::sink())?;
                     taken?;
                     reached = MirrorPosition { index, chain, ..reached };
@@ -357,7 +371,7 @@ impl Mirror {
         Ok(covered >= applied)
     }
 
-    /// Takes all tables away, so that the readers of a file that is replaced get errors.
+    /// Removes all tables, so that readers which still have a replaced file open get errors.
     pub(crate) fn retire(mut self) {
         let emptied = self.transaction(|mirror, writing| {
             let mut first = std::mem::take(&mut mirror.first.borrow_mut().0);

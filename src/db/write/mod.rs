@@ -1,4 +1,9 @@
-//! The write path: the leader runs requests in a draft, and every node writes the changed pages.
+//! The write path. The leader runs SQL once, and every node then writes the pages that it changed.
+//!
+//! The leader runs requests (`apply`, `drafting`) in the `draft`, a copy-on-write overlay that
+//! readers cannot see. The changed pages are encoded (`changes`) and become a Raft entry. Once the
+//! entry is committed, every node applies it (`page_entries`), either to the write-back cache
+//! (`caching`) or directly to SQLite's WAL (`base`).
 
 pub mod apply;
 pub(super) mod base;

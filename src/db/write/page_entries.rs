@@ -1,9 +1,11 @@
-//! Applies committed entries with changed pages to the database, on every node.
+//! Applies the page changes of committed log entries to the database. The writer thread does this
+//! on every node, including the leader. The pages go to the write-back cache if they fit, and
+//! otherwise to the WAL.
 //!
-//! Each entry carries the chain checksums before and after its changes. If the first does not match
-//! the current chain, the entry is skipped. Only leaders up to release 0.6.0 logged such entries,
-//! from outdated drafts. If a node's pages do not yield the second checksum, that node is damaged
-//! and commits nothing.
+//! Each entry carries the chain checksum (the running checksum over all page changes) before and
+//! after its changes. If the first does not match the current chain, the entry is skipped as void.
+//! Only leaders up to release 0.6.0 logged such entries, from outdated drafts. If a node's pages do
+//! not yield the second checksum, that node is damaged and commits nothing.
 
 use std::io::BufRead;
 
@@ -25,8 +27,9 @@ impl StateMachine {
         self.write_entries(entries, &vec![&[][..]; entries.len()], None)
     }
 
-    /// Like `write_pages`, with the body of each log entry. The local past keeps its requests.
-    /// With a `second_reader` of its changes, a single large entry can go to the cache too.
+    /// Like `write_pages`, but with the body of each log entry, so that the undo log can keep the
+    /// requests. Given a `second_reader` of its changes, a single large entry can also go to the
+    /// cache.
     pub(crate) fn write_entries(
         &mut self,
         entries: &mut [PagesTask<'_>],
@@ -37,7 +40,7 @@ impl StateMachine {
             self.past.begin_entries(first.stamp.unix_milliseconds);
         }
         let written = self.write_some(entries, bodies, second_reader);
-        // If the past has given way, the next attempt goes without it too.
+        // If the undo log was discarded to free space, leave it off for the retry as well.
         if written.is_ok() || self.past.is_on() {
             self.settle_past();
         }
@@ -124,7 +127,8 @@ impl StateMachine {
         Ok(written.count)
     }
 
-    /// SQLite does not always notice another connection's change of the schema.
+    /// Makes reads use new connections, because SQLite does not always notice another connection's
+    /// change of the schema.
     pub(in crate::db) fn renew_readers(&self) {
         self.readers.switch(&self.marked.database());
     }

@@ -1,4 +1,9 @@
-//! Decodes page changes and writes them to a database file, within one transaction.
+//! Decodes *steps* (the page changes of one log entry each) and writes them to a database file
+//! within one transaction. Used for a node's database when the write-back cache is bypassed, and
+//! for mirrors.
+//!
+//! Pages are buffered, so that a page that many steps change is written once. Each step is verified
+//! against the leader's checksum, and the old pages are passed to the undo log.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
@@ -10,8 +15,7 @@ use super::draft::ChainStep;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::meanwhile;
 
-/// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
-/// many steps change it.
+/// The most pages that are buffered in memory. Few steps change more.
 const BUFFERED_MAX: usize = 1024;
 
 /// An open write transaction.
@@ -49,7 +53,7 @@ impl<'b> PageWriter<'b> {
         }
     }
 
-    /// Applies one step, which must end with the leader's checksum.
+    /// Applies one step. Fails with `Differs` unless the result has the leader's checksum.
     pub(super) fn apply(
         &mut self,
         changes: &mut dyn BufRead,
@@ -94,8 +98,8 @@ impl<'b> PageWriter<'b> {
         Ok(())
     }
 
-    /// Records the pages after the first `kept`. It must come first in a step, while `page` is
-    /// sure to be current.
+    /// Records in the undo log the pages after the first `kept`, which the step drops. This must
+    /// come first in a step, while `page` is certain to return current content.
     fn record_lost(&self, kept: u32, past: &mut UndoRecorder) -> rusqlite::Result<()> {
         let mut number = kept;
         while number < self.pages && past.is_on() {
@@ -104,7 +108,8 @@ impl<'b> PageWriter<'b> {
                 Ok(mut page) => past.lose(number, &mut page),
                 Err(error) => {
                     past.check(Err(io::Error::other(error.to_string())));
-                    // Only the past needs this page, but the error may have ended the transaction.
+                    // Only the undo log needs this page, but the error may have ended the
+                    // transaction.
                     if self.base.connection().is_autocommit() {
                         return Err(error);
                     }
@@ -147,7 +152,7 @@ impl<'b> PageWriter<'b> {
     }
 
     /// Writes all buffered pages except page 1, which must come last. A schema change in page 1
-    /// makes SQLite reload the schema at once, so the other pages must already be there.
+    /// makes SQLite reload the schema immediately, so the other pages must already be there.
     fn write_buffered(&mut self) -> rusqlite::Result<()> {
         let first = self.buffered.remove(&1);
         while let Some((number, page)) = self.buffered.pop_first() {

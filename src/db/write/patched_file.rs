@@ -1,7 +1,8 @@
-//! Writes the page changes of entries straight into a database file that nobody has open.
+//! Applies the page changes of log entries directly to a database file that no connection has open.
+//! A restore uses this to replay the archived log on top of a backup.
 //!
-//! Through SQLite, each changed page would go to the WAL and then to the file, with syncs in
-//! between. A restore needs neither, because it throws the file away after any error.
+//! Through SQLite, each changed page would be written to the WAL and then to the file, with syncs
+//! in between. A restore needs neither, because it discards the file after any error.
 
 use std::io;
 
@@ -14,16 +15,17 @@ use crate::storage::checked_file::CheckedFile;
 
 pub(crate) struct PatchedFile {
     file: CheckedFile,
-    /// The header as it was at first. Entries do not cover its counters.
+    /// The original header. Its counters are preserved, because entries do not cover them.
     header: [u8; HEADER_BYTES],
-    /// A buffer for one page. It is empty if the header does not describe the file.
+    /// A buffer for one page. Empty if the header's page count does not match the file's length.
     page: Vec<u8>,
     bytes: u64,
+    /// The applied state after the last entry.
     pub(crate) standing: Standing,
 }
 
 impl PatchedFile {
-    /// Takes the backup that `start` describes.
+    /// Wraps `file`, which holds the backup that `start` describes.
     pub(crate) fn open(file: CheckedFile, start: &Start) -> io::Result<Self> {
         let (header, bytes, standing) = (start.header, file.length(), start.standing.clone());
         file.write_at(&header, 0)?;
@@ -32,8 +34,8 @@ impl PatchedFile {
         Ok(Self { file, header, page, bytes, standing })
     }
 
-    /// Applies the next entry. Returns `None`, and changes nothing, if that takes SQLite: for a
-    /// new page size, or a header with a stale page count.
+    /// Applies the next entry. Returns `None`, and changes nothing, if the entry must be applied
+    /// through SQLite: for a new page size, or a header with a stale page count.
     pub(crate) fn write(&mut self, entry: &mut PagesTask<'_>) -> io::Result<Option<Written>> {
         let (id, stamp, pages) = (entry.id, Some(entry.stamp), entry.pages);
         if self.standing.chain != Some(pages.from) {
@@ -73,12 +75,13 @@ impl PatchedFile {
         Ok(Some(Written::Done))
     }
 
-    /// Returns the database, which then needs no WAL.
+    /// Switches the header to a rollback journal, so that the database needs no WAL, and returns
+    /// it.
     pub(crate) fn finish(self) -> io::Result<CheckedFile> {
         self.file.write_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map(|()| self.file)
     }
 
-    /// Checks the file, and leaves it to SQLite.
+    /// Verifies the file's checksums, and releases the file so that SQLite can open it.
     pub(crate) fn release(&self) -> io::Result<()> {
         self.file.release();
         self.file.verify()

@@ -1,8 +1,9 @@
-//! The pages of a leader's own entry, made ready for the cache while the draft encodes them.
+//! A shortcut for the leader: prepares the pages of its own entry for the write-back cache while
+//! the draft (its copy-on-write overlay) encodes them.
 //!
-//! The draft has both forms of each page at that moment. Applying the entry then need not read the
-//! old form again, patch it and checksum both. A page that is not here is decoded from the entry,
-//! as on a follower.
+//! At that point the draft has the old and the new form of each page. Applying the committed entry
+//! then does not have to read the old form again, patch it and checksum both. A page that was not
+//! prepared is decoded from the entry, as on a follower.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,16 +16,16 @@ use crate::memory;
 /// A larger entry is a bulk change, which usually goes straight to the WAL.
 pub(super) const ENTRY_BYTES_MAX: usize = 2 << 20;
 
-/// The memory for an entry's old forms. Ordinary writes need a tenth of it.
+/// The memory limit for an entry's packed old forms. Ordinary writes need a tenth of it.
 const PACKED_BYTES_MAX: usize = 512 << 10;
 
-/// The default takes no page.
+/// The prepared pages of one entry. The default value accepts no pages.
 #[derive(Default)]
 pub(in crate::db) struct PreparedPages {
     slots: Option<Arc<PageSlots>>,
     /// How many more pages the cache may hold.
     room: usize,
-    /// By rising number.
+    /// In ascending order of page number.
     pages: VecDeque<PreparedPage>,
     packed: Vec<u8>,
 }
@@ -32,7 +33,7 @@ pub(in crate::db) struct PreparedPages {
 pub(super) struct PreparedPage {
     number: u32,
     pub(super) page: Arc<CachedPage>,
-    /// What it adds to the chain.
+    /// The page's checksums before and after the change, for the entry's chain checksum.
     pub(super) sums: u64,
     packed: Range<usize>,
 }
@@ -42,7 +43,8 @@ impl PreparedPages {
         Self { slots: Some(Arc::clone(slots)), room, ..Self::default() }
     }
 
-    /// Takes none of an entry's `pages` unless all fit, behind those that are `waiting`.
+    /// Disables preparation unless all of the entry's `pages` fit into the cache, in addition to
+    /// the `waiting` pages of earlier entries.
     pub(super) fn expect(&mut self, pages: usize, page_bytes: usize, waiting: usize) {
         if pages > self.room.saturating_sub(waiting).min(ENTRY_BYTES_MAX / page_bytes) {
             self.slots = None;
@@ -53,8 +55,8 @@ impl PreparedPages {
         self.pages.len()
     }
 
-    /// Adds a changed page. `shared` is its new form, if the cache's memory has that already. Page 1
-    /// is left out, because applying looks at both of its forms.
+    /// Adds a changed page. `shared` is its new form, if that is already in the cache's memory.
+    /// Page 1 is omitted, because applying an entry inspects both of its forms.
     pub(super) fn add(
         &mut self,
         number: u32,
@@ -74,7 +76,8 @@ impl PreparedPages {
         self.pages.push_back(PreparedPage { number, page, sums, packed: start..self.packed.len() });
     }
 
-    /// Returns the page, and its old form as the local past packs it. Numbers must ascend.
+    /// Removes and returns the page, with its old form packed for the undo log. Page numbers must
+    /// ascend from call to call.
     pub(super) fn take(&mut self, number: u32) -> Option<(PreparedPage, &[u8])> {
         let page = self.pages.pop_front_if(|page| page.number == number)?;
         let packed = &self.packed[page.packed.clone()];

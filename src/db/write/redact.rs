@@ -1,8 +1,13 @@
-//! Takes the values that never reached the database out of what a log entry records of a request.
+//! Removes values that never reached the database from the copy of a request that its log entry
+//! stores for `history` and `revert`.
 //!
-//! Such a value may be a password that was only compared. Parameters are replaced by a
-//! placeholder, and literals by `?`. The order and the number of the texts stay, because outcomes
-//! refer to them.
+//! Such a value may be a password that was only compared. Parameters are replaced by a placeholder,
+//! and literals by `?`. For example, `SELECT 1 FROM u WHERE pw = 'x'` is stored as
+//! `SELECT ? FROM u WHERE pw = ?`.
+//!
+//! A request is a JSON array of SQL *texts*, each of which may hold several statements. The order
+//! and the number of the texts are preserved, because the entry's outcomes refer to them by
+//! position.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,17 +21,18 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 
-/// A cut may fall into the escape of a letter, which has at most this many bytes.
+/// Truncation may fall inside the JSON escape of a character, which has at most this many bytes.
 const ESCAPE_BYTES_MAX: usize = r"\ud83d\ude00".len();
 
 static KEEPS_PARAMETERS: AtomicBool = AtomicBool::new(true);
 
-/// Says whether entries keep the parameters of statements that have changed the database.
+/// Sets whether entries keep the parameters of statements that have changed the database.
 pub(crate) fn set_keeps_parameters(keeps: bool) {
     KEEPS_PARAMETERS.store(keeps, Ordering::Relaxed);
 }
 
-/// Redacts a recorded request, which may be cut short. Without `effects`, all of it was written.
+/// Redacts a recorded request, which may be truncated. `effects` is `None` if all of the request's
+/// values were written to the database.
 pub(crate) fn request(payload: Vec<u8>, effects: Option<&RequestEffects>) -> Vec<u8> {
     let keeps = KEEPS_PARAMETERS.load(Ordering::Relaxed);
     let effects = effects.filter(|effects| effects.has_no_op());
@@ -54,7 +60,8 @@ pub(crate) fn script(sql: &str) -> String {
     without_literals(sql, |_, piece| StatementClass::of(piece) == StatementClass::Query)
 }
 
-/// Copies what stands between the texts, because it tells queued requests apart.
+/// Redacts a JSON array of texts. The bytes between the texts are copied unchanged, because they
+/// mark the boundaries between queued requests.
 fn array<'t>(mut rest: &[u8], effect: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8> {
     let (mut redacted, mut position) = (Vec::with_capacity(rest.len()), 0);
     while let [b'[' | b',', element @ ..] = rest.trim_ascii_start()
@@ -82,11 +89,11 @@ fn array<'t>(mut rest: &[u8], effect: impl Fn(usize) -> TextEffects<'t>) -> Vec<
     redacted
 }
 
-/// Returns `None` if nothing is left out.
+/// Redacts one text with its parameters. Returns `None` if nothing needs to be removed.
 fn text(sql: &str, parameters: &[Value], effect: TextEffects<'_>) -> Option<Value> {
     let mut taken = effect.taken;
     let shown = without_literals(sql, |position, piece| {
-        // Several statements may share a value, so one without an effect redacts all values.
+        // Statements may share a parameter, so one without an effect redacts all parameters.
         if effect.is_no_op(position) && Tokens::of(piece).any(is_variable) {
             taken = 0;
         }
@@ -97,7 +104,8 @@ fn text(sql: &str, parameters: &[Value], effect: TextEffects<'_>) -> Option<Valu
         .then(|| [json!(shown)].into_iter().chain(kept).chain([json!([LEFT_OUT])]).collect())
 }
 
-/// The values that the SQL has taken. A request may give more.
+/// Returns the parameters that the SQL has bound, of which there are `taken`. A request may supply
+/// more.
 fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
     let mut kept = if taken == 0 { Vec::new() } else { parameters.to_vec() };
     for names in kept.iter_mut().filter_map(Value::as_object_mut) {
@@ -117,7 +125,7 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
     kept
 }
 
-/// Redacts the text in which the record ends. It keeps no parameters.
+/// Redacts the last text of a truncated record. No parameters are kept.
 fn cut_text(element: &[u8], effect: TextEffects<'_>) -> Vec<u8> {
     let element = element.trim_ascii_start();
     let string = element.strip_prefix(b"[").unwrap_or(element);
@@ -135,7 +143,7 @@ fn cut_text(element: &[u8], effect: TextEffects<'_>) -> Vec<u8> {
     open
 }
 
-/// Puts `?` for the strings, blobs and numbers of each statement that `is_no_op`.
+/// Replaces the strings, blobs and numbers by `?` in each statement for which `is_no_op` holds.
 fn without_literals(sql: &str, mut is_no_op: impl FnMut(usize, &str) -> bool) -> String {
     let (mut shown, mut rest) = (String::with_capacity(sql.len()), sql);
     for (position, piece) in Splitter::pieces(sql).into_iter().enumerate() {

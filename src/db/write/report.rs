@@ -1,4 +1,8 @@
-//! What a request learns beyond its outcomes, whose released types can gain no field.
+//! A side channel between a write request's thread and the writer thread, for SQLite result codes,
+//! foreign key settings, connection counters and warnings.
+//!
+//! These cannot travel with the request's outcomes, because those are released types that cannot
+//! gain fields. The request's thread creates a `RequestReport`, and the writer fills it in.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,13 +14,14 @@ use crate::os;
 /// SQLite's extended result code of each failed statement, by its position in the request.
 pub(crate) type ResultCodes = BTreeMap<usize, i32>;
 
-/// Shared by a request's thread and the writer.
+/// Shared by a request's thread and the writer thread.
 #[derive(Debug, Default)]
 pub(crate) struct RequestReport {
-    /// Whether the request's `PRAGMA foreign_keys=OFF` ends with it.
+    /// Whether a `PRAGMA foreign_keys=OFF` in the request is undone when the request ends.
     pub(super) keeps_foreign_keys: bool,
     pub(super) facts: Mutex<Option<RequestFacts>>,
-    /// Whether the request inherits the counters of the previous one, and passes on its own.
+    /// Whether the request inherits the connection counters, such as `changes()`, of the previous
+    /// request, and passes its counters on.
     pub(crate) shares_counters: bool,
     pub(super) state: Mutex<RequestState>,
 }
@@ -33,9 +38,9 @@ pub(crate) struct RequestState {
 #[derive(Debug)]
 pub(crate) struct RequestFacts {
     pub(crate) codes: ResultCodes,
-    /// The cluster's setting before the request.
+    /// The cluster's foreign key setting before the request.
     pub(crate) had_foreign_keys: bool,
-    /// The same after it.
+    /// The cluster's foreign key setting after the request.
     pub(crate) has_foreign_keys: bool,
 }
 
@@ -54,7 +59,8 @@ impl RequestReport {
         *os::lock(&self.state)
     }
 
-    /// Only a request that has run alone has facts. Each one with an error or a pragma does so.
+    /// Returns `None` if the request shared a transaction with others. Every request with an error
+    /// or a pragma runs alone, and so has facts.
     pub(crate) fn take(&self) -> Option<RequestFacts> {
         os::lock(&self.facts).take()
     }

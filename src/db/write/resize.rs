@@ -1,7 +1,8 @@
-//! Applies an entry that changes the page size.
+//! Applies a committed log entry that changes the page size.
 //!
 //! A database in WAL mode cannot change its page size. Such an entry therefore holds all pages,
-//! compared with zeros. They become a new file, which takes the place of the old one.
+//! encoded as differences from zeros. Each node writes them to a new file, which replaces the old
+//! one.
 
 use std::io::BufRead;
 use std::os::unix::fs::FileExt as _;
@@ -19,7 +20,8 @@ use crate::stats::{self, Stat};
 use crate::storage::durable;
 
 impl StateMachine {
-    /// Whether these changes have pages of another size. Applying them advances the mark.
+    /// Whether these changes have a different page size. Applying them also advances the checkpoint
+    /// record (`Mark`).
     pub(crate) fn is_resized_by(&self, changes: &mut dyn BufRead) -> bool {
         let page_bytes = self.base.page_bytes();
         peek_page_bytes(changes).is_some_and(|bytes| bytes != page_bytes)

@@ -1,8 +1,12 @@
-//! Runs a SQL script of any size in one transaction.
+//! Runs a SQL script of any size, typically a dump that is being loaded, in one transaction.
 //!
 //! Statements are read one at a time, because a dump may exceed memory. The script's own BEGIN and
 //! COMMIT are skipped. A BEGIN without COMMIT indicates a truncated dump and fails the script.
-//! `PRAGMA foreign_keys` follows the rule of `sql::foreign_keys`, and ends with the script.
+//! `PRAGMA foreign_keys` follows the rule of `sql::foreign_keys`, and its effect ends with the
+//! script.
+//!
+//! In *legacy* mode the script comes from an old log entry, and must behave as it did in the
+//! release that wrote the entry.
 
 use std::io::{self, Read};
 use std::time::Instant;
@@ -33,10 +37,10 @@ use crate::util::sql_cause::SqlCause;
 /// The error for a script that ends inside its own transaction.
 const CUT_SHORT: &str = "the text is cut short: it begins a transaction and does not commit it";
 
-/// What a script leaves to do before its commit.
+/// The work that remains to be done before a script commits.
 #[derive(Default)]
 struct ScriptEnd {
-    /// The table that takes in the script's idempotency keys.
+    /// The table into which the script's idempotency keys are merged.
     key_table: Option<&'static str>,
     /// Whether rows were inserted without a check of their foreign keys.
     checks_keys: bool,
@@ -68,7 +72,8 @@ impl Applier {
         self.use_foreign_keys(None)?;
         self.set_defensive(false)?;
         let result = self.script(stamp, statements);
-        // The authorizer would refuse some of a script's statements in a request.
+        // Drop the compiled statements, because the authorizer would refuse some of them in a
+        // request.
         self.writer.connection.forget_compiled();
         self.rollback()?;
         self.set_defensive(self.writer.authorizer.is_legacy())?;
@@ -172,12 +177,12 @@ impl Applier {
         self.commit().map_err(|error| ExecError::of(&error))
     }
 
-    /// Runs one statement, and the rows like it that follow. Returns the last result that changed
-    /// rows.
+    /// Runs one statement, and the INSERTs of the same shape that follow it. Returns the last
+    /// result that changed rows.
     ///
-    /// An export of Cloudflare D1 inserts rows before it creates the table of their parents. With
-    /// foreign keys, SQLite cannot compile that. From there on, the keys of new rows are checked
-    /// last.
+    /// An export from Cloudflare D1 inserts rows before it creates their parent table, and SQLite
+    /// cannot compile such an INSERT while foreign keys are on. After the first such error,
+    /// `checks_keys_last` is set, and the keys of new rows are checked at the end of the script.
     fn script_work(
         &self,
         sql: String,
@@ -213,10 +218,10 @@ impl Applier {
             .map_err(|error| ExecError::of(&error))?
     }
 
-    /// Fails if any row lacks its parent.
+    /// Fails if any row violates a foreign key.
     fn check_keys(&mut self) -> Result<(), ExecError> {
         let orphan = self.as_trusted(|connection| {
-            // This forgets SQLite's count of deferred violations, which has missed the later rows.
+            // This resets SQLite's count of deferred violations, which has missed the later rows.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF")?;
             let sql = "SELECT \"table\" || ' has a row without its parent in ' || parent
                        FROM pragma_foreign_key_check";
@@ -245,7 +250,7 @@ impl Applier {
             let mut inserted = InsertedRows::default();
             if let Err(stop) = run.rows_like(statement, statements.ahead(), &mut inserted) {
                 if matches!(stop, ExecError::Failed(_)) {
-                    // This finds the line of the failed statement.
+                    // Advance to the failed statement, so that the error reports its line.
                     (0..=inserted.counts.len()).try_for_each(|_| next(statements).map(drop))?;
                 }
                 return Err(stop);
@@ -297,7 +302,8 @@ impl Applier {
         }
     }
 
-    /// Lets a pragma choose the layout of a database that is still empty.
+    /// Runs a pragma that sets the file layout, such as the page size, if the database is still
+    /// empty.
     fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), ExecError> {
         if schema::is_empty(&self.writer.connection).map_err(|error| ExecError::of(&error))? {
             self.executor(RowsOf::Returning, false).execute(&Statement::plain(sql))?;
@@ -308,7 +314,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Changes a table's definition as a dump does around rows that violate it.
+    /// Changes a table's definition, as a dump does before and after rows that violate it.
     fn define(
         &mut self,
         loosened: &mut LoosenedTable,
@@ -361,7 +367,7 @@ fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite
 }
 
 /// Whether SQLite reads this schema row as a table with exactly this name. The row is tried in an
-/// empty database, because SQLite reports a bad one as corruption.
+/// empty database, because SQLite reports an invalid row as corruption.
 fn defines(name: &str, sql: &str) -> Result<bool, Fault> {
     let mut is_listed = false;
     let tried = Connection::open_in_memory().and_then(|scratch| {

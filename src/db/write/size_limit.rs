@@ -1,8 +1,9 @@
 //! Limits how large a request may make the database.
 //!
-//! A runaway statement must not fill the disk. That would block all writes, and replaying its entry
-//! would fill the disk again. Each stamp therefore carries a size, enforced through
-//! `max_page_count`. Exceeding it is a statement error that does not depend on the local disk.
+//! A runaway statement must not fill the disk, because that would block all writes, and replaying
+//! its entry would fill the disk again. Each request's `Stamp` (the values that the leader assigns
+//! to it) therefore carries a size limit, which is enforced through `max_page_count`. Exceeding the
+//! limit is a statement error that does not depend on the local disk.
 
 use crate::command::BLOCK_BYTES;
 use crate::db::run::connection::WriteConnection;

@@ -1,4 +1,10 @@
-//! Runs the statements of a request that has the connection to itself.
+//! Runs the statements of a write request that runs alone, rather than sharing a transaction with
+//! other requests (see `group_commit`).
+//!
+//! With the `transaction` flag, all statements run in one transaction that ends at the first
+//! failure. Without it, each statement commits on its own, unless the SQL opens a transaction
+//! itself. If the request leaves that transaction open or exceeds a limit inside it, the
+//! transaction is rolled back and its writes are reported as failed.
 
 use std::cell::RefCell;
 
@@ -23,7 +29,7 @@ const ABORTED: &str = "rolled back, because a later statement of its transaction
 const NOT_RUN: &str = "not run, because an earlier statement exceeded a limit in a transaction";
 
 impl Applier {
-    /// Runs one request by `run`, and fills in its report.
+    /// Runs one request by calling `run`, and fills in the request's report.
     pub(super) fn reporting(
         &mut self,
         report: Option<&RequestReport>,
@@ -40,7 +46,7 @@ impl Applier {
             (self.foreign_keys, applied.foreign_keys) = (true, true);
         }
         for (position, _) in applied.outcomes.iter().enumerate().filter(|(_, it)| has_failed(it)) {
-            // Without an error of its own, it was rolled back or left out.
+            // A failed statement without its own error code was rolled back or not run.
             codes.entry(position).or_insert(ffi::SQLITE_ABORT);
         }
         let facts = RequestFacts { codes, had_foreign_keys, has_foreign_keys: self.foreign_keys };
@@ -68,7 +74,7 @@ impl Applier {
         counters.set_origins(CounterOrigins::default());
     }
 
-    /// Runs the statement at this position, and keeps the code of its error.
+    /// Runs the statement at `position`, and records its result code if it fails.
     fn run_at(&mut self, batch: &Batch, position: usize) -> Result<Outcome, ExecError> {
         let outcome = self.outcome(batch, &batch.statements[position], None)?;
         if has_failed(&outcome) {
@@ -79,7 +85,7 @@ impl Applier {
 
     /// Runs a request without `transaction`. The caller rolls back what it leaves open.
     pub(super) fn run_separately(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
-        // SQL from the log must do what its release did.
+        // Legacy SQL entries from the log must behave as they did in the release that wrote them.
         self.uncommitted = (!self.writer.authorizer.is_legacy()).then(RefCell::default);
         let outcomes = self.until_aborted(batch);
         let uncommitted = self.uncommitted.take().unwrap_or_default().into_inner();
@@ -95,7 +101,8 @@ impl Applier {
         Ok(outcomes)
     }
 
-    /// After an abort, the rest of the transaction would commit statement by statement.
+    /// Runs statements until a transaction is aborted. It must stop there, because the rest of that
+    /// transaction would otherwise commit statement by statement.
     fn until_aborted(&mut self, batch: &Batch) -> Result<Vec<Outcome>, ExecError> {
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for position in 0..batch.statements.len() {

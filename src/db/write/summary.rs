@@ -1,27 +1,30 @@
-//! Sums up the statements of a request that is too long for its log entry.
+//! Summarises the statements of a request that is too long to be stored whole in its log entry.
 //!
-//! A revert must know each later write, also one that has changed no page. The summary has every
-//! different statement once, without its values.
+//! A revert must know about every later write, even one that changed no page. The summary lists
+//! each distinct statement once, without its values. For example, a thousand plain INSERTs into `t`
+//! become one `INSERT INTO t VALUES (?)`. A *text* is one SQL string of the request, which may hold
+//! several statements.
 
 use serde_json::json;
 
 use crate::command::SUMMARY_MARK;
 use crate::db::sql::lexer::{self, Kind};
 
-/// A long request repeats a few statements. One with more text than this gets no summary.
+/// A long request usually repeats a few statements. If its distinct statements exceed this size, it
+/// gets no summary.
 const BYTES_MAX: usize = 8 << 10;
 
 /// The writer reads this many tokens in a few milliseconds. A request with more gets no summary.
 const TOKENS_MAX: usize = 100_000;
 
-/// The texts of a request from one position on.
+/// A summary of a request's texts, from the position `first` on.
 #[derive(Default)]
 pub(crate) struct RequestSummary {
     first: usize,
     count: usize,
-    /// Each statement, with the position of the last text that has it.
+    /// Each distinct statement, with the position of the last text that contains it.
     statements: Vec<(usize, String)>,
-    /// The last plain INSERT up to its VALUES, and its place in `statements`.
+    /// The last plain INSERT up to its VALUES, and its index in `statements`.
     last_insert: Option<(String, usize)>,
     bytes: usize,
     tokens: usize,
@@ -33,13 +36,13 @@ impl RequestSummary {
         Self { first, ..Self::default() }
     }
 
-    /// Takes note of the next text.
+    /// Adds the next text.
     pub(crate) fn note(&mut self, sql: &str) {
         self.is_incomplete = self.is_incomplete || self.read(sql).is_none();
         self.count += 1;
     }
 
-    /// Takes note of `times` texts that differ from `sql` only in their values.
+    /// Adds `times` texts that differ from `sql` only in their values.
     pub(super) fn note_like(&mut self, sql: &str, times: usize) {
         if let Some(others) = times.checked_sub(1) {
             self.count += others;
@@ -47,7 +50,7 @@ impl RequestSummary {
         }
     }
 
-    /// What follows the JSON of the request in the entry.
+    /// Returns the bytes that follow the request's JSON in the entry. Empty if there is no summary.
     pub(crate) fn encode(&self) -> Vec<u8> {
         if self.is_incomplete {
             return Vec::new();
@@ -55,6 +58,7 @@ impl RequestSummary {
         [&[SUMMARY_MARK], json!([self.first, self.statements]).to_string().as_bytes()].concat()
     }
 
+    /// Adds the statements of one text. Returns `None` if the request cannot be summarised.
     fn read(&mut self, sql: &str) -> Option<()> {
         let is_plain = is_plain_insert(sql);
         if let Some((head, place)) = &self.last_insert
@@ -68,7 +72,8 @@ impl RequestSummary {
         let mut tokens = lexer::non_blank(sql).peekable();
         while let Some(token) = tokens.next() {
             self.tokens += 1;
-            // SQLite takes a string for a name where no value can stand.
+            // SQLite treats a string as a name where a value is not allowed, so it cannot be
+            // masked.
             let may_be_name = token.kind == Kind::Text
                 && (!takes_values || tokens.peek().is_some_and(|next| next.is_sign("=")));
             if may_be_name || self.tokens > TOKENS_MAX || shown.len() > BYTES_MAX {
@@ -91,7 +96,7 @@ impl RequestSummary {
         self.add(shown).map(drop)
     }
 
-    /// Returns the place of the statement.
+    /// Adds a statement and returns its index, or `None` if the summary has become too large.
     fn add(&mut self, statement: String) -> Option<usize> {
         let known = self.statements.iter().position(|(_, own)| *own == statement);
         let place = known.unwrap_or(self.statements.len());
@@ -104,7 +109,7 @@ impl RequestSummary {
     }
 }
 
-/// Appends a token, and shortens a list of values or of rows to its first.
+/// Appends a token, and collapses a list of values or of rows to its first element.
 fn push_once(shown: &mut String, token: &str) {
     shown.extend([token, " "]);
     for (twice, second) in [("? , ? ", ", ? "), ("( ? ) , ( ? ) ", ", ( ? ) ")] {
@@ -114,7 +119,8 @@ fn push_once(shown: &mut String, token: &str) {
     }
 }
 
-/// Whether the text is one INSERT without a query or an upsert. A bulk load then needs no lexer.
+/// Whether the text is a single INSERT without a query or an upsert. This quick check lets a bulk
+/// load skip the lexer.
 fn is_plain_insert(sql: &str) -> bool {
     let text = sql.trim().trim_end_matches(';').as_bytes();
     let has = |at: usize, word: &[u8]| {

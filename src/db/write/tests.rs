@@ -1,4 +1,5 @@
-//! Tests of what scripts and SQL entries leave behind in the database and on the connection.
+//! Tests of the write path: what scripts, session calls and legacy SQL entries leave behind in the
+//! database, in log entries and on the connection.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ impl Database {
         database
     }
 
-    /// Runs a script as a leader does that replicates pages.
+    /// Runs a script in the draft and applies its pages, as a leader does.
     fn load(&mut self, script: &str) -> Result<(), String> {
         let applier = &mut self.machine.drafting().unwrap().applier;
         let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
@@ -54,7 +55,7 @@ impl Database {
         }
     }
 
-    /// Runs a script that is an entry of the log.
+    /// Runs a script as a legacy log entry, which holds SQL instead of pages.
     fn replay(&mut self, script: &str) -> Result<(), String> {
         let path = self.folder.path().join("script");
         std::fs::write(&path, script).unwrap();
@@ -338,7 +339,7 @@ fn call(statements: &[&str]) -> SessionCall {
 /// A session with temporary tables runs such a transaction in the draft.
 #[test]
 fn a_read_only_transaction_in_the_draft_changes_nothing() {
-    // What its words show to be a write is refused before it runs, so the COMMIT runs too.
+    // A write that is recognised by its keywords is refused before it runs, so the COMMIT runs too.
     for (sql, steps, end) in [
         ("WITH a AS (SELECT 1) DELETE FROM t", 4, CallEnd::Committed),
         ("PRAGMA user_version=7", 3, CallEnd::Aborted),
@@ -356,7 +357,7 @@ fn a_read_only_transaction_in_the_draft_changes_nothing() {
     }
 }
 
-/// SQLite does not journal free pages, so its rollback leaves in them what it has spilled.
+/// SQLite does not journal free pages, so a rollback leaves in them the data that it had spilled.
 #[test]
 fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
     let mut db = Database::with("CREATE TABLE t AS SELECT zeroblob(9e6) AS a; DELETE FROM t;");
@@ -381,7 +382,8 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
     assert_eq!(read.rows.values, expected);
 }
 
-/// A group has a small cache, so it spills pages long before a request that runs alone would.
+/// A group of requests has a small page cache, so it spills pages long before a request that runs
+/// alone would.
 #[test]
 fn a_rolled_back_group_leaves_nothing_in_its_entries() {
     let mut db = Database::with("CREATE TABLE t AS SELECT zeroblob(9e6) AS a; DELETE FROM t;");

@@ -1,4 +1,9 @@
-//! The slices of a flush. On a slow device, another thread does all the waiting between two slices.
+//! Runs a flush, which writes the pages of the write-back cache to SQLite's WAL, one slice at a
+//! time.
+//!
+//! On a slow device the flush is *paced*. Between two slices, a background thread writes the
+//! previous slice back to the device and prefetches what the next one will read, so that the writer
+//! thread does not wait for the disk.
 
 use super::pace::UNSENT_PAGES_MAX;
 use super::{WriteBackGoal, WriteBackPhase};
@@ -8,10 +13,10 @@ use crate::db::state_machine::StateMachine;
 use crate::db::write::caching::Flush;
 use crate::storage::pacing;
 
-/// The least pages in a slice of a flush. They take a quarter of a millisecond.
+/// The minimum number of pages in a slice of a flush. They take a quarter of a millisecond.
 const FLUSHED_PAGES_MIN: usize = 32;
 
-/// The pages in such a slice on a slow device.
+/// The number of pages in a slice on a slow device.
 const PACED_PAGES: usize = UNSENT_PAGES_MAX / 2;
 
 impl StateMachine {
@@ -41,7 +46,8 @@ impl StateMachine {
         }
     }
 
-    /// Sends the last slice to the device, and reads for the next one.
+    /// Writes the previous slice back to the device and prefetches for the next one, in the
+    /// background. `flushed` is a completed flush, which is freed there.
     pub(super) fn send_in_background(
         &mut self,
         flush: Option<Flush>,
@@ -62,7 +68,8 @@ impl StateMachine {
     }
 }
 
-/// Whether a slice that may write so many pages is paced. A flush that must end now is not.
+/// Whether a slice with a budget of `pages` is paced. A flush that must finish now (`usize::MAX`)
+/// is not.
 pub(super) fn is_paced(pages: usize) -> bool {
     pacing::is_slow() && pages < usize::MAX
 }

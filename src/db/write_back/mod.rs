@@ -1,11 +1,20 @@
-//! Brings the cache's pages into the files, in slices between entries.
+//! Writes the pages of the write-back cache to the database files, in short slices that the writer
+//! thread runs between log entries.
 //!
-//! A flush writes them to the WAL. A checkpoint goes on from there, with the steps that
-//! `checkpoint` lists. Meanwhile entries go to the cache alone, so nothing here holds up a write
-//! for long. The writer makes every call to SQLite. A background thread waits for the syncs, and
-//! copies the frames that SQLite has found free of readers.
+//! A *flush* writes the cached pages to SQLite's WAL. A *checkpoint* begins with a flush and
+//! continues with the steps that `checkpoint` lists. Each is a `WriteBackPhase`:
 //!
-//! Whatever else needs the files or the mark first calls `finish_write_back`.
+//! 1. `Flushing` (alternating with `Sending` on a slow device) writes the pages to the WAL.
+//! 2. `Marking` syncs the WAL and writes the checkpoint record (`Mark`).
+//! 3. `Copying` and `CopyingInBackground` copy the WAL's frames to the main file.
+//! 4. `Syncing` syncs the main file, and updates the checkpoint record if the copy is complete.
+//!
+//! Meanwhile new entries go only to the cache, so nothing here delays a write for long. The writer
+//! thread makes every call to SQLite. A background thread waits for the syncs, and copies the
+//! frames that SQLite has found to be free of readers.
+//!
+//! Any other code that needs the files or the checkpoint record must first call
+//! `finish_write_back`.
 
 mod flushing;
 mod pace;
@@ -29,24 +38,26 @@ use super::write::prepared::PreparedPages;
 use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::storage::{durable, pacing};
 
-/// A cache that is allowed less is on a crowded disk. There, no page may go to its temporary file
-/// before the entry is admitted.
+/// The smallest cache into which a draft may put pages. A smaller limit means that the disk is
+/// nearly full, and then no page may go to the cache's temporary file before its entry is admitted.
 const PREPARED_FROM_BYTES: u64 = 8 << 20;
 
-/// The least pages in a slice of the copy, and the most slices. SQLite sorts all frames for each.
+/// The minimum number of pages in a slice of the copy.
 const COPIED_PAGES_MIN: usize = 128;
+/// The maximum number of slices, because SQLite sorts all frames for each slice.
 const COPY_SLICES_MAX: usize = 64;
 
-/// The pages of the first slice. They may be scattered, and reach the device all at once.
+/// The pages of the first slice. They are few, because they may be scattered and reach the device
+/// all at once.
 const COPIED_PAGES_FIRST: usize = 8;
 
 /// How long a checkpoint lets older reads and snapshots finish before it copies what it can.
 const READS_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How often a checkpoint looks whether they have.
+/// How often a waiting checkpoint checks whether it can continue.
 const POLL_EVERY: Duration = Duration::from_millis(2);
 
-/// How far the pages are to get.
+/// Whether to write the cached pages only to the WAL, or on to the main file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteBackGoal {
     Flush,
@@ -55,27 +66,29 @@ pub(crate) enum WriteBackGoal {
 
 #[derive(Default)]
 pub(super) struct WriteBack {
-    /// The size at which the cache wants a checkpoint. It takes twice as much. 0 turns it off.
+    /// The cache size at which a checkpoint is due. The cache may grow to twice this size. 0
+    /// disables the cache.
     bytes_max: u64,
     bytes_min: u64,
-    /// The work under way, and the position in the log that it writes.
+    /// The running phase, and the applied state that it is writing.
     run: Option<(WriteBackPhase, Standing)>,
     /// Pages that entries have changed since the last slice.
     changed: usize,
-    /// The end of the last checkpoint, or the failure of a flush, until the writer takes it.
+    /// The result of the last checkpoint, or the error of a flush, until the writer collects it.
     ended: Option<Result<Checkpoint, Fault>>,
-    /// Set after a failed checkpoint, whose mark may have to be written before the next
-    /// transaction.
+    /// Set after a failed checkpoint, whose checkpoint record may have to be written before the
+    /// next transaction.
     pub(super) pending_mark: Option<Standing>,
     pace: Pace,
-    /// Makes the running checkpoint copy no more, and end as a partial one.
+    /// Makes the running checkpoint stop copying, and end as a partial checkpoint.
     stops_copying: Arc<AtomicBool>,
     background: BackgroundQueue,
 }
 
 enum WriteBackPhase {
     Flushing(Option<Flush>, WriteBackGoal),
-    /// A slow device takes each slice of a flush before the next. The last has no `Flush`.
+    /// On a slow device, each slice of a flush reaches the device before the next is written. The
+    /// `Flush` is `None` after the last slice.
     Sending(BackgroundTask<io::Result<Duration>>, Option<Flush>, WriteBackGoal),
     Marking(BackgroundTask<(Marked, Result<Draining, CheckpointError>)>),
     Copying(Copying),
@@ -89,28 +102,28 @@ struct Copying {
     since: Instant,
     /// Whether SQLite has made its first attempt.
     has_begun: bool,
-    /// Whether the background thread has had its turn.
+    /// Whether the background thread has already copied its share.
     ran_in_background: bool,
 }
 
 impl StateMachine {
-    /// Turns the cache on, with the size at which it wants a checkpoint. 0 turns it off.
+    /// Enables the cache, and sets the size at which a checkpoint is due. 0 disables the cache.
     pub(crate) fn allow_cache(&mut self, bytes_max: u64) {
         self.write_back.bytes_max = bytes_max;
     }
 
-    /// Half of the pages that the cache may hold.
+    /// Half of the number of pages that the cache may hold.
     fn cached_pages_due(&self) -> usize {
         let allowed = usize::try_from(self.write_back.bytes_max / self.frame_bytes());
         allowed.unwrap_or(usize::MAX).min(self.base.slots.pages_max() / 2)
     }
 
-    /// Sets the size below which a slow device alone makes no checkpoint due.
+    /// Sets the minimum cache size at which a slow device can make a checkpoint due early.
     pub(crate) fn set_checkpoint_bytes_min(&mut self, bytes_min: u64) {
         self.write_back.bytes_min = bytes_min;
     }
 
-    /// The pages at which the cache wants a checkpoint.
+    /// The number of cached pages at which a checkpoint is due.
     fn checkpoint_pages(&self) -> usize {
         let least = usize::try_from(self.write_back.bytes_min / self.frame_bytes());
         let wanted = self.write_back.pace.pages_due().max(least.unwrap_or(usize::MAX));
@@ -126,15 +139,17 @@ impl StateMachine {
         (self.write_back.bytes_max >= PREPARED_FROM_BYTES).then_some(&self.base.slots)
     }
 
-    /// Returns the place for the pages of the draft's next entry.
+    /// Returns an empty `PreparedPages` for the draft's next entry, sized to the cache's free
+    /// capacity.
     pub(super) fn prepare_pages(&self) -> PreparedPages {
         let Some(slots) = self.slots_for_draft() else { return PreparedPages::default() };
         let room = (2 * self.cached_pages_due()).saturating_sub(self.base.cache.version().cached());
         PreparedPages::new(slots, room)
     }
 
-    /// Applies the first steps to the cache, and returns how many. It consumes none of their
-    /// changes, so a step that exceeds its reader's buffer needs a `second_reader`.
+    /// Applies as many leading `steps` (the page changes of one entry each) as possible to the
+    /// cache, and returns their number. It does not consume their readers, so a step that exceeds
+    /// its reader's buffer needs a `second_reader`.
     pub(super) fn hold_steps(
         &mut self,
         steps: &mut [StepChanges<'_>],
@@ -146,7 +161,7 @@ impl StateMachine {
         }
         let version = self.base.cache.version();
         let frames = match self.write_back.run {
-            // The WAL usually starts over after a checkpoint.
+            // The WAL usually restarts after a checkpoint.
             Some(_) => 0,
             None => version.stored.frames_in_use() + version.older.size(),
         };
@@ -177,7 +192,7 @@ impl StateMachine {
         steps.iter_mut().map_while(hold).count()
     }
 
-    /// Whether a read or a snapshot may keep a checkpoint from copying.
+    /// Whether a read or a snapshot may prevent a checkpoint from copying frames.
     pub(crate) fn has_old_readers(&self) -> bool {
         self.base.old_reads.exist()
     }
@@ -187,7 +202,7 @@ impl StateMachine {
         self.write_back.run.is_some()
     }
 
-    /// Begins to write all that is applied. Nothing may be under way.
+    /// Begins to write all applied entries. No flush or checkpoint may be running.
     pub(crate) fn begin_write_back(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {
         self.retry_checkpoint()?;
         if goal == WriteBackGoal::Checkpoint {
@@ -199,7 +214,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Does the next slice of work. Returns the time until the next one, if there is any.
+    /// Does the next slice of work. Returns the time until the next slice, or `None` if no work is
+    /// left.
     pub(crate) fn write_back_some(&mut self) -> Option<Duration> {
         let changed = std::mem::take(&mut self.write_back.changed);
         if changed > 0 && pacing::is_slow() {
@@ -221,7 +237,7 @@ impl StateMachine {
         self.is_writing_back().then_some(if has_worked { Duration::ZERO } else { POLL_EVERY })
     }
 
-    /// How long new writes should wait before they ask again, so that a slow device keeps up.
+    /// How long new writes should wait before they check again, so that a slow device keeps up.
     pub(crate) fn write_delay(&mut self) -> Duration {
         if self.is_writing_back() && pacing::is_slow() {
             let due = self.checkpoint_pages()..self.cached_pages_due();
@@ -230,12 +246,12 @@ impl StateMachine {
         self.write_back.pace.delay().min(PAUSE_MAX)
     }
 
-    /// Takes the end of the last checkpoint that ran in slices, or the failure of a flush.
+    /// Removes and returns the result of the last sliced checkpoint, or the error of a flush.
     pub(crate) fn take_written_back(&mut self) -> Option<Result<Checkpoint, Fault>> {
         self.write_back.ended.take()
     }
 
-    /// Finishes what is under way. Fails only with a fault that needs a restart.
+    /// Finishes the running flush or checkpoint. Fails only with a fault that needs a restart.
     pub(crate) fn finish_write_back(&mut self) -> Result<(), Fault> {
         while self.take_step(None) {}
         match &self.write_back.ended {
@@ -244,8 +260,8 @@ impl StateMachine {
         }
     }
 
-    /// Like `finish_write_back`, but leaves the frames to the next checkpoint. On a slow device the
-    /// copy takes most of the time.
+    /// Like `finish_write_back`, but leaves the uncopied frames to the next checkpoint, because on
+    /// a slow device the copy takes most of the time.
     pub(crate) fn cut_write_back(&mut self) -> Result<(), Fault> {
         self.write_back.stops_copying.store(true, Ordering::Relaxed);
         let finished = self.finish_write_back();
@@ -253,16 +269,18 @@ impl StateMachine {
         finished
     }
 
-    /// Goes on with the running checkpoint until the mark has the last entry, or it has ended.
+    /// Continues the running checkpoint until the checkpoint record covers the last applied entry,
+    /// or the checkpoint ends.
     pub(crate) fn await_mark(&mut self) {
         while self.marked() < self.applied() && self.take_step(None) {}
     }
 
-    /// Finishes what is under way, while the writer goes on saving entries and votes.
+    /// Finishes the running flush or checkpoint, while the writer continues to save Raft entries
+    /// and votes.
     pub(super) fn await_write_back(&mut self) {
         while let Some((phase, _)) = &self.write_back.run {
             let budget = SliceBudget { pages: usize::MAX, pause: POLL_EVERY };
-            // Without a budget, it does not wait for readers.
+            // Without a budget, the copy does not wait for readers.
             let is_copying = matches!(phase, WriteBackPhase::Copying(_));
             self.take_step((!is_copying).then_some(budget));
             meanwhile::run();
@@ -279,12 +297,13 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Records the entry that the WAL's last commit has brought the files to.
+    /// Records the applied state that the files have reached with the WAL's last commit.
     pub(super) fn note_commit(&self, standing: &Standing) {
         self.marked.note_commit(standing, self.base.cache.version().stored.in_wal());
     }
 
-    /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
+    /// Like `checkpoint`. Calls `on_marked` once the checkpoint record has made the log entries
+    /// unnecessary, and before the main file grows.
     pub(crate) fn checkpoint_with(
         &mut self,
         timeout: Duration,
@@ -305,7 +324,8 @@ impl StateMachine {
         let done = self
             .base
             .with_connection(|base| marked.checkpoint_with(base, standing, &mut on_marked));
-        // After any failure, the WAL may be fully copied without the mark recording it.
+        // After any failure, the WAL may be fully copied although the checkpoint record does not
+        // say so.
         self.write_back.pending_mark = done.is_err().then(|| self.standing.clone());
         done.map_err(|error| error.fault())
     }
@@ -316,8 +336,8 @@ impl StateMachine {
         marked.map(|()| self.write_back.pending_mark = None).map_err(|error| error.fault())
     }
 
-    /// Does one slice, or with `None` ends the phase however long that takes. Returns false if
-    /// there was nothing to do.
+    /// Does one slice or, if `budget` is `None`, finishes the phase however long that takes.
+    /// Returns false if there was nothing to do or the phase is still waiting.
     fn take_step(&mut self, budget: Option<SliceBudget>) -> bool {
         let pause = budget.unwrap_or_default().pause;
         let is_waiting = match &self.write_back.run {
@@ -391,8 +411,8 @@ impl StateMachine {
         })
     }
 
-    /// Lets SQLite copy a slice. It sorts all frames for each, so the other thread does what it
-    /// may.
+    /// Lets SQLite copy one slice of frames. SQLite sorts all frames for each slice, so the
+    /// background thread copies as much as it safely can.
     fn copy_some(
         &mut self,
         mut copying: Copying,
@@ -431,7 +451,8 @@ impl StateMachine {
         Ok(WriteBackPhase::CopyingInBackground(aside))
     }
 
-    /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.
+    /// Syncs the WAL and writes the checkpoint record in the background. The `flushed` pages are
+    /// freed there too, because that is slow.
     fn mark_in_background(
         &mut self,
         standing: &Standing,
@@ -450,7 +471,8 @@ impl StateMachine {
         })))
     }
 
-    /// Syncs the main file, and marks it if it is whole.
+    /// Syncs the main file in the background, and updates the checkpoint record if all frames were
+    /// copied.
     fn sync_in_background(
         &mut self,
         standing: &Standing,

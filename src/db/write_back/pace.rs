@@ -1,9 +1,13 @@
-//! Slows writes down to what the device can take, so that they never stop at a full cache.
+//! Throttles writes to the speed of the device, so that they slow down gradually instead of
+//! stalling when the write-back cache is full.
 //!
-//! On a slow device, each page that enters the cache during a checkpoint pays its share of the time
-//! that the checkpoint still needs. The cache is then due again just as the checkpoint ends.
+//! On a slow device, each page that enters the cache during a checkpoint delays new writes by its
+//! share of the time that the checkpoint still needs. The next checkpoint then becomes due just as
+//! the current one ends. For example, with 2 seconds left and capacity for 1,000 more pages, each
+//! page costs about 2 ms.
 //!
-//! A start after a power cut reads each of those pages again. So the cache is due early there.
+//! A start after a power cut has to read each of those pages again, so on a slow device a
+//! checkpoint is due at a smaller cache size.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -13,36 +17,38 @@ use crate::db::cache::{CacheVersion, WriteCosts};
 use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::storage::pacing;
 
-/// A slice writes at least this many pages for each one that entries have changed since the last
-/// slice. So it takes about as long as those entries did, and the cache grows little until the end.
+/// A slice writes at least this many pages for each page that entries have changed since the last
+/// slice. The slice then takes about as long as those entries did, and the cache grows little until
+/// the work ends.
 const PAGES_PER_CHANGED: usize = 2;
 
-/// If the cache fills up during a sync, entries pause for a multiple of this for each changed page.
-/// Writes then slow down to the pace of the disk, and do not stop at a full cache.
+/// If the cache fills up during a sync, entries pause for a multiple of this time per changed page.
+/// Writes then slow down to the pace of the disk instead of stalling at a full cache.
 const PAUSE_PER_PAGE: Duration = Duration::from_micros(10);
 
-/// The longest such pause. The writer saves no entry and no vote meanwhile.
+/// The longest such pause, during which the writer saves no Raft entry or vote.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The longest wait of a write for the share of earlier ones. Later writes pay the rest.
+/// The longest that a write waits for the delays charged to earlier writes. Later writes bear the
+/// rest.
 const DELAY_MAX: Duration = Duration::from_millis(200);
 
-/// The same once that has not been enough, and three quarters of the cache are full.
+/// Replaces `DELAY_MAX` once that has proved too short and the cache is three quarters full.
 const OVERLOAD_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// The room in the cache counts as this part of its due size at least. An estimate that was too low
-/// then causes no sudden stop.
+/// The cache's free capacity counts as at least its due size divided by this number, so that an
+/// estimate that was too low causes no sudden stall.
 const DUE_PER_ROOM_MAX: usize = 8;
 
-/// The pages of a file that may wait in the kernel's cache. Linux sends all at once after half a
-/// minute, and an SD card needs a tenth of a second for these.
+/// The most dirty pages of a file that may wait in the kernel's cache. Linux writes them all at
+/// once after half a minute, and an SD card needs a tenth of a second for this many.
 pub(super) const UNSENT_PAGES_MAX: usize = 512;
 
-/// How much one slice does.
+/// The limits of one slice of write-back work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SliceBudget {
     pub(super) pages: usize,
-    /// How long it waits for a sync.
+    /// How long the slice may wait for a background sync.
     pub(super) pause: Duration,
 }
 
@@ -60,13 +66,13 @@ impl SliceBudget {
 #[derive(Default)]
 pub(super) struct Pace {
     pub(super) costs: WriteCosts,
-    /// The time that the copy of the running checkpoint still needs. Its thread lowers it.
+    /// The time that the copy of the running checkpoint still needs. The copying thread updates it.
     pub(super) copy_left: Arc<Mutex<Duration>>,
-    /// The pages of the running flush.
+    /// The number of pages in the running flush.
     flush_pages: usize,
-    /// The time that the device has spent on them.
+    /// The time that the device has spent on the running flush.
     flush_time: Duration,
-    /// The newer pages of the cache that have paid their share.
+    /// The number of the cache's `newer` pages for which a delay has already been charged.
     paid_pages: usize,
     resumes_at: Option<Instant>,
     /// Pages that entries have changed since the last `sending` began.
@@ -76,12 +82,12 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// The most pages that the device allows a checkpoint.
+    /// The largest checkpoint, in pages, that suits this device.
     pub(super) fn pages_due(&self) -> usize {
         if pacing::is_slow() { self.costs.pages_for_restart() } else { usize::MAX }
     }
 
-    /// Estimates the work for the older pages of the cache.
+    /// Estimates the work for a new flush or checkpoint of the cache's `older` pages.
     pub(super) fn begin(&mut self, version: &CacheVersion, is_checkpoint: bool) {
         (self.flush_pages, self.flush_time) = (version.older.size(), Duration::ZERO);
         self.paid_pages = 0;
@@ -99,14 +105,15 @@ impl Pace {
     pub(super) fn note_flushed(&mut self, time: Duration, is_last: bool) {
         self.flush_time += time;
         if is_last && self.flush_pages >= UNSENT_PAGES_MAX {
-            // A stall or the kernel's own writes can spoil one measurement.
+            // Limit the change, because a stall or the kernel's own writes can distort one
+            // measurement.
             let (old, measured) = (self.costs.page, self.flush_time / count(self.flush_pages));
             self.costs.page = measured.clamp(old - old / 2, old * 2);
         }
     }
 
-    /// Lets the new pages of the cache pay their share. `due` goes from the size at which the
-    /// device wants a checkpoint to that at which the memory does.
+    /// Adds a delay for the pages that have entered the cache since the last call. `due` ranges
+    /// from the cache size at which the device needs a checkpoint to the size at which memory does.
     pub(super) fn charge(&mut self, version: &CacheVersion, due: Range<usize>) {
         let newer = version.newer.size();
         let added = newer.saturating_sub(std::mem::replace(&mut self.paid_pages, newer));
@@ -143,7 +150,8 @@ impl Pace {
     }
 }
 
-/// The part of the time that is `left` for the pages that have brought the cache to `cached`.
+/// The share of the checkpoint's remaining time (`left`) that falls on `added` pages, which have
+/// brought the cache to `cached` pages. The next checkpoint is due at `due` pages.
 fn share_of(left: Duration, added: usize, cached: usize, due: usize) -> Duration {
     let room = due.saturating_sub(cached).max(due / DUE_PER_ROOM_MAX).max(1);
     left / count(room + added) * count(added)
@@ -159,7 +167,7 @@ mod tests {
 
     #[test]
     fn writes_wait_evenly_and_the_cache_lasts_until_the_checkpoint_ends() {
-        // The estimate is right, half of the truth, or twice the truth.
+        // The estimate is exact, half of the true time, or twice the true time.
         for halves in [2, 1, 4] {
             let (mut left, mut cached, mut delays) = (Duration::from_secs(20), 0, Vec::new());
             while !left.is_zero() {

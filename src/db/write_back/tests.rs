@@ -1,5 +1,5 @@
-//! Mixes entries with slices of checkpoints, old reads, failed writes and crashes. Plain SQLite
-//! runs the same statements and is the judge.
+//! Tests of the write-back cache that interleave entries with slices of checkpoints, old reads,
+//! failed writes and crashes. Plain SQLite runs the same statements as the reference.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,7 @@ const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)
     INSERT INTO t SELECT i, i * 7919 % 1000, printf('%.900c', 'x') FROM n";
 
-/// Templates, of which the last two change the schema. `?` becomes a random number.
+/// Statement templates, of which the last two change the schema. `?` becomes a random number.
 const STATEMENTS: &[&str] = &[
     "UPDATE t SET a = a + 1 WHERE id % 11 = ? % 11",
     "UPDATE t SET b = printf('%.*c', ? * 9, 'y') WHERE id = ?",
@@ -90,7 +90,7 @@ impl World {
         self.log[&self.machine.applied().index].2
     }
 
-    /// Does the next slice, after waiting for the thread that syncs.
+    /// Does the next slice, waiting for the background thread if necessary.
     fn slice(&mut self) {
         let is_aside = matches!(
             self.machine.write_back.run,
@@ -115,7 +115,7 @@ fn open(folder: &Path, memory_bytes: usize) -> StateMachine {
     machine
 }
 
-/// A snapshot, with what it had when it was pinned.
+/// A snapshot, with the bytes and content that it had when it was pinned.
 struct Pinned {
     snapshot: Snapshot,
     bytes: Vec<u8>,
@@ -145,7 +145,7 @@ fn bytes_of(snapshot: &Snapshot) -> Vec<u8> {
 
 fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
     let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
-    // Of 8 MiB, only one is for pages. Other tests in this process draw from the same count.
+    // Of 8 MiB, only 1 MiB is for pages. Other tests in this process share the same global count.
     let memory_bytes = if seed.is_multiple_of(2) { 8 << 20 } else { 64 << 20 };
     let mut world = World::new(folder.path(), memory_bytes);
     let mut reader = world.machine.readers.connect();
@@ -255,7 +255,8 @@ fn reads_and_files_agree_with_plain_sqlite_in_more_seeds() {
 fn pages_in_borrowed_memory_survive_its_return() {
     let (folder, spare) = (tempfile::tempdir().unwrap(), crate::memory::SpareMemory::new(1 << 20));
     let mut world = World::new(folder.path(), 64 << 20);
-    // Of 8 MiB, only one is for pages, so the rest goes to the loan and then to the file.
+    // Of 8 MiB, only 1 MiB is for pages, so further pages go to borrowed memory and then to the
+    // file.
     let slots = PageSlots::new(folder.path(), world.machine.base.page_bytes(), 8 << 20);
     world.machine.base.slots = Arc::new(slots.borrowing_from(&spare));
     world.run("UPDATE t SET a = a + 1, b = replace(b, 'x', 'y')");
@@ -337,7 +338,7 @@ fn a_flush_on_a_slow_device_leaves_its_reads_to_another_thread() {
     let folder = tempfile::tempdir().unwrap();
     let mut world = World::new(folder.path(), 64 << 20);
     pacing::IS_SLOW.set(true);
-    // The thread may also have to read the program's code, so one round without a read is enough.
+    // The thread may also read the program's code from disk, so one round without a read is enough.
     let has_spared_writer = (0..10).any(|_| {
         world.machine.checkpoint(Duration::ZERO).unwrap();
         world.run("UPDATE t SET a = a + 1");

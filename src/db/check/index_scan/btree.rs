@@ -1,7 +1,8 @@
-//! Reads the entries of an index b-tree in their order (SQLite: fileformat2.html, section 1.6).
+//! Reads the entries of an index b-tree in key order, directly from the database file, for the
+//! index scans (SQLite: fileformat2.html, section 1.6).
 //!
-//! The pages may be damaged, because their own check runs at the same time. So a walk has limits
-//! for its depth, for the pages that it reads and for the size of an entry.
+//! The pages may be corrupt, because `quick_check` is still running concurrently. A walk therefore
+//! limits its depth, the number of pages that it reads and the size of an entry.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -15,30 +16,30 @@ use crate::os::fs::File;
 /// Header offset of the number of reserved bytes per page.
 pub(crate) const RESERVED_AT: usize = 20;
 
-/// The first byte of an interior page of an index.
+/// The page type (first byte) of an interior index page.
 const INTERIOR: u8 = 2;
 
-/// The first byte of a leaf of an index.
+/// The page type (first byte) of an index leaf.
 const LEAF: u8 = 10;
 
-/// SQLite's cursors give up at 20 levels. A real tree has far fewer.
+/// Maximum b-tree depth. SQLite's cursors fail at 20 levels, and real trees have far fewer.
 pub(crate) const DEPTH_MAX: usize = 18;
 
-/// Only this much of an entry is read, which bounds the memory. Few keys are longer.
+/// At most this many bytes of an entry are read, to bound memory use. Few keys are longer.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// Pages between cancellation checks: a few milliseconds of work.
 const WATCH_PAGES: u64 = 128;
 
-/// Takes the beginning of an entry, and whether that is all of it.
+/// Called with the leading bytes of each entry, and whether they are the complete entry.
 type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unproven>;
 
-/// A database file.
+/// A database file, opened for reading b-tree pages without SQLite.
 pub(super) struct BtreeFile {
     file: File,
     pages: u64,
     page_bytes: usize,
-    /// Bytes of a page without the reserved ones.
+    /// Page size minus the reserved bytes.
     usable: usize,
     pub(super) encoding: TextEncoding,
 }
@@ -81,7 +82,8 @@ impl BtreeWalk<'_, '_> {
             _ => return Err(Unproven),
         };
         let cells = usize::from(u16::from_be_bytes([page[3], page[4]]));
-        // SQLite fails at any other page without cells, but `quick_check` lets it pass.
+        // Only a root leaf may have no cells. SQLite fails on any other empty page, but
+        // `quick_check` does not report it.
         if cells == 0 && !(is_leaf && depth == 0) {
             return Err(Unproven);
         }
@@ -130,12 +132,12 @@ impl BtreeWalk<'_, '_> {
     }
 }
 
-/// The longest record that a page of an index holds whole.
+/// The size of the longest record that fits on an index page without overflow pages.
 pub(crate) fn index_local_max(usable: usize) -> usize {
     (usable - 12) * 64 / 255 - 23
 }
 
-/// How many of a record's `bytes` are in its cell. The others are in overflow pages.
+/// Returns how many of a record's `bytes` are stored in its cell. The rest is in overflow pages.
 pub(crate) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
     if bytes <= local_max {
         return bytes;
@@ -145,7 +147,7 @@ pub(crate) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usiz
     if local <= local_max { local } else { local_min }
 }
 
-/// Takes a page number from the front of `bytes`.
+/// Consumes a page number from the front of `bytes`.
 fn take_number(bytes: &mut &[u8]) -> Result<u32, Unproven> {
     let (number, rest) = bytes.split_first_chunk().ok_or(Unproven)?;
     *bytes = rest;

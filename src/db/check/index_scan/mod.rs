@@ -1,17 +1,18 @@
-//! Proves by sequential scans that indexes agree with their tables.
+//! Verifies with sequential scans that indexes agree with their tables. `db::check::integrity` uses
+//! this as a fast path when it checks a file.
 //!
 //! `PRAGMA integrity_check` looks up each row in each index, which is slow once an index outgrows
-//! the cache. Here SQLite computes the entries that an index must have, in the table's order. The
-//! entries that it has are read from its pages. Each side adds up keyed hashes of its entries, so
-//! the order does not matter. The key is random, so a wrong index has the right sum with a chance
-//! of one in 2^64. The walk along the index also checks order and uniqueness.
+//! the cache. Here, SQLite computes the entries that an index should have, in table order, and the
+//! entries that it actually has are read directly from its pages. Each side adds up keyed hashes of
+//! its entries, so that the order does not matter. Because the key is random, a wrong index has the
+//! right sum with a probability of one in 2^64. The index walk also checks order and uniqueness.
 //!
-//! A scan never rejects a file. Whatever is unusual leaves the table unproven, and
-//! `integrity_check` decides. A proof holds only if the pages pass `quick_check`.
+//! A scan never rejects a file. Anything unusual leaves the table unverified, and `integrity_check`
+//! then decides. A successful scan is only meaningful if the pages also pass `quick_check`.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `plan` | what the schema says about each index |
+//! | `plan` | reads the definition of each index from the schema |
 //! | `btree` | reads the entries of an index from its pages |
 //! | `record` | decodes, compares and hashes those entries |
 
@@ -40,10 +41,10 @@ pub(crate) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_byte
 pub(super) use self::plan::filter_of;
 pub(crate) use self::record::{IndexRecord, record_values, utf8};
 
-/// A scan reads each page once, so a larger cache would only take memory.
+/// A scan reads each page once, so a larger cache would only waste memory.
 const SMALL_CACHE: &str = "PRAGMA cache_size=-128";
 
-/// The scans cannot prove that an index or the schema is intact.
+/// The scans could not verify an index or the schema. This does not imply corruption.
 #[derive(Debug)]
 struct Unproven;
 
@@ -53,16 +54,17 @@ impl From<rusqlite::Error> for Unproven {
     }
 }
 
-/// What is left for `integrity_check`.
+/// The tables that `integrity_check` must still check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum UnprovenTables {
-    /// These tables. The indexes of all others are sound.
+    /// Only these tables. The indexes of all other tables are intact.
     Tables(BTreeSet<String>),
-    /// The schema is not as SQLite writes it.
+    /// All tables, because the schema is not in the form that SQLite writes.
     Everything,
 }
 
-/// Scans all indexes on two threads. This thread first runs `pages`, whose failure ends the scans.
+/// Scans all indexes on two threads. The calling thread first runs `check_pages`, and cancels the
+/// scans if that fails. Returns the result of `check_pages` and the tables that remain unverified.
 pub(super) fn scan_during<T>(
     path: &Path,
     cancel: &CheckCancellation,
@@ -81,8 +83,8 @@ pub(super) fn scan_during<T>(
     let (indexes, next, key) = (&plan.indexes, AtomicUsize::new(0), RandomState::new());
     let scans = IndexScans { path, cancel, trees, indexes, next, key };
     thread::scope(|scope| {
-        // Without a second thread, this one does all the work. The fuzzer has none, because the
-        // code that an input reaches must not depend on a race.
+        // If the helper thread cannot be started, this thread does all the work. Fuzzing builds
+        // have no helper, because the code that an input reaches must not depend on a race.
         let helper = (!cfg!(fuzzing)).then(|| thread::Builder::new().name("check".to_owned()));
         let helper = helper.and_then(|helper| helper.spawn_scoped(scope, || scans.work()).ok());
         let found = pages(&connection).inspect_err(|_| cancel.stop())?;
@@ -95,18 +97,18 @@ pub(super) fn scan_during<T>(
     })
 }
 
-/// The work that the threads share.
+/// The state shared by the scanning threads.
 struct IndexScans<'a> {
     path: &'a Path,
     cancel: &'a CheckCancellation,
     trees: BtreeFile,
     indexes: &'a [IndexTree],
-    /// The first index that no thread has taken.
+    /// Position in `indexes` of the first index that no thread has claimed.
     next: AtomicUsize,
     key: RandomState,
 }
 
-/// A set of entries, in a form that does not depend on their order.
+/// A digest of a set of index entries that does not depend on their order.
 #[derive(Default, PartialEq, Eq)]
 struct EntrySetHash {
     entries: u64,
@@ -121,7 +123,7 @@ impl EntrySetHash {
 }
 
 impl IndexScans<'_> {
-    /// Scans indexes until none is left. Returns the tables of those that are unproven.
+    /// Scans indexes until none is left. Returns the tables of the indexes that remain unverified.
     fn work(&self) -> Result<Vec<String>, LoadError> {
         let connection = self.cancel.open(self.path)?;
         connection.execute_batch(SMALL_CACHE)?;
@@ -150,7 +152,7 @@ impl IndexScans<'_> {
         }
     }
 
-    /// Sums the entries that an index holds, and checks that each follows the one before.
+    /// Hashes the entries stored in an index, and checks that they are in order.
     fn hash_stored(&self, index: &IndexTree) -> Result<EntrySetHash, Unproven> {
         let (mut sum, mut record, mut last) =
             (EntrySetHash::default(), IndexRecord::default(), IndexRecord::default());
@@ -168,7 +170,7 @@ impl IndexScans<'_> {
         Ok(sum)
     }
 
-    /// Sums the entries that the rows of the table call for.
+    /// Hashes the entries that the index should have, which `select` computes from the table.
     fn hash_expected(
         &self,
         connection: &Connection,

@@ -1,4 +1,9 @@
-//! Reads from the schema where each index is, how it is ordered and what it must hold.
+//! Plans the index scans, which compare each index with its table. For each index, this module
+//! reads from the schema its root page and sort order, and builds the `SELECT` that computes from
+//! the table the entries that the index should contain.
+//!
+//! A definition that is unusual or unsupported yields `Unverified`, which leaves the table to
+//! `PRAGMA integrity_check`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +15,7 @@ use crate::db::files::header::TextEncoding;
 use crate::db::run::extensions;
 use crate::db::sql::lexer::{Kind, Tokens};
 
-/// What `PRAGMA index_xinfo` gives as the column number of a row id.
+/// The column number that `PRAGMA index_xinfo` reports for the row id.
 const ROW_ID: i64 = -1;
 
 /// The indexes of a database.
@@ -26,7 +31,7 @@ pub(super) struct IndexTree {
     pub(super) root: u32,
     /// The columns that order the entries.
     pub(super) columns: Vec<SortColumn>,
-    /// How many leading columns are unique together, if any are.
+    /// For a unique index, the number of leading columns that form the unique key.
     pub(super) unique: Option<usize>,
     pub(super) content: TreeContent,
 }
@@ -35,8 +40,8 @@ pub(super) enum TreeContent {
     /// The rows of a WITHOUT ROWID table. Their other columns follow the key.
     TableRows,
     IndexEntries {
-        /// Selects the entries from the table. In a UTF-16 database each value comes twice, the
-        /// second time as a blob, because SQLite hands out text as UTF-8.
+        /// The query that computes the entries from the table. In a UTF-16 database it selects each
+        /// value twice, the second time as a blob, because SQLite returns text as UTF-8.
         select: String,
         ends_with_row_id: bool,
     },
@@ -63,7 +68,7 @@ struct BtreeObject {
     sql: String,
 }
 
-/// The tables and indexes, by their names in lower case.
+/// The tables and indexes, keyed by lower-case name.
 type BtreeObjects = BTreeMap<String, BtreeObject>;
 
 /// A row of `PRAGMA index_list`.
@@ -76,7 +81,7 @@ struct IndexListRow {
 
 /// A row of `PRAGMA index_xinfo`.
 struct IndexInfoRow {
-    /// The column of the table. Negative for the row id and for an expression.
+    /// The column's number in the table. Negative for the row id and for an expression.
     number: i64,
     is_descending: bool,
     collation: String,
@@ -107,7 +112,8 @@ pub(super) fn read(
     Ok(plan)
 }
 
-/// Fails if SQLite might understand the schema in another way, and so use other root pages.
+/// Reads the tables and indexes from `sqlite_schema`. Fails if SQLite might interpret the rows
+/// differently, and therefore use other root pages.
 fn schema(connection: &Connection) -> Result<BtreeObjects, Unproven> {
     let mut statement =
         connection.prepare("SELECT type, name, rootpage, sql FROM sqlite_schema")?;
@@ -115,7 +121,7 @@ fn schema(connection: &Connection) -> Result<BtreeObjects, Unproven> {
     while let Some(row) = rows.next()? {
         let (kind, name): (String, String) = (row.get(0)?, row.get(1)?);
         let sql = row.get::<_, Option<String>>(3)?.unwrap_or_default();
-        // SQLite takes any row without SQL for the index of a constraint.
+        // SQLite treats any row without SQL as the automatic index of a constraint.
         if name.contains('\0') || sql.contains('\0') || (sql.is_empty() && kind != "index") {
             return Err(Unproven);
         }
@@ -153,7 +159,7 @@ fn indexes_of(
     }
     let columns =
         pragma(connection, "table_xinfo", &stored.name, |row| Ok((row.get(1)?, row.get(3)?)))?;
-    // For the name of a table, this pragma answers only if it is WITHOUT ROWID.
+    // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
     let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
     let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
     let table =
@@ -168,7 +174,8 @@ fn indexes_of(
     listed.iter().map(plan).collect()
 }
 
-/// The table-valued form of a pragma would not do, because a table can have its name.
+/// Runs `PRAGMA pragma(name)` and maps its rows. The table-valued form of the pragma is not used,
+/// because a table with the same name could shadow it.
 fn pragma<T>(
     connection: &Connection,
     pragma: &str,
@@ -189,7 +196,7 @@ impl IndexedTable<'_> {
     ) -> Result<IndexTree, Unproven> {
         let keys = parts.iter().filter(|part| part.is_key).count();
         let (root, content) = if self.rows_in == Some(&listed.name) {
-            // The primary key of a WITHOUT ROWID table has no row of its own in the schema.
+            // The primary key of a WITHOUT ROWID table has no separate row in the schema.
             if stored.is_some() {
                 return Err(Unproven);
             }
@@ -251,7 +258,7 @@ impl IndexedTable<'_> {
         Ok(format!("{select} {}", filter(&condition)))
     }
 
-    /// A name of the row id that no column has taken.
+    /// Returns an alias of the row id that no column name shadows.
     fn row_id(&self) -> Result<&'static str, Unproven> {
         let is_taken =
             |name| self.columns.iter().any(|(taken, _)| taken.eq_ignore_ascii_case(name));
@@ -278,13 +285,14 @@ pub(in crate::db::check) fn filter_of(sql: &str) -> Option<String> {
     (!condition.is_empty()).then(|| filter(&condition))
 }
 
-/// CASE hides the condition from the planner, so that each row is tested.
+/// Builds a WHERE clause in which CASE hides the condition from the query planner, so that every
+/// row is tested.
 fn filter(condition: &str) -> String {
     format!("WHERE CASE WHEN ({condition}) THEN 1 END")
 }
 
-/// Splits a CREATE INDEX that SQLite has parsed into its terms, without ASC and DESC, and the
-/// condition after WHERE.
+/// Splits a valid CREATE INDEX statement into its indexed terms, without ASC and DESC, and its
+/// WHERE condition, which is empty if there is none.
 fn split(sql: &str) -> (Vec<String>, String) {
     let solid = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
     let mut tokens = solid.take_while(|token| !token.is_sign(";"));
@@ -309,7 +317,7 @@ fn split(sql: &str) -> (Vec<String>, String) {
     (terms, condition.unwrap_or_default())
 }
 
-/// Where `part`, a slice of `whole`, begins in it.
+/// Returns the byte offset of `part` in `whole`, of which it must be a slice.
 fn offset(whole: &str, part: &str) -> usize {
     part.as_ptr().addr() - whole.as_ptr().addr()
 }

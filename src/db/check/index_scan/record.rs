@@ -1,6 +1,8 @@
-//! Decodes, compares and hashes the entries of an index (SQLite: fileformat2.html, section 2).
+//! Decodes, compares and hashes index entries, which are in SQLite's record format (SQLite:
+//! fileformat2.html, section 2). The index scans use this to check an index without SQLite.
 //!
-//! Only what SQLite itself writes is accepted. Its readers differ in what they make of the rest.
+//! Only encodings that SQLite itself writes are accepted, because SQLite's own decoders disagree
+//! about the meaning of other encodings.
 
 use std::cmp::Ordering;
 use std::hash::Hasher;
@@ -11,7 +13,7 @@ use super::Unproven;
 use super::plan::{Collation, IndexTree, TreeContent};
 use crate::db::files::header::TextEncoding;
 
-/// Four bytes of a varint count up to 256 MiB, and fit the `usize` of every machine.
+/// A varint of four bytes covers lengths up to 256 MiB, and fits in `usize` on every platform.
 const VARINT_BYTES_MAX: usize = 4;
 
 /// A value. Text and blobs are ranges of the record's bytes.
@@ -24,7 +26,8 @@ enum RecordField {
     Blob(usize, usize),
 }
 
-/// The columns that order an entry. It is reused, so that a scan does not allocate for each entry.
+/// The decoded sort columns of an index entry. A scan reuses this value to avoid an allocation for
+/// each entry.
 #[derive(Default)]
 pub(crate) struct IndexRecord {
     bytes: Vec<u8>,
@@ -32,7 +35,7 @@ pub(crate) struct IndexRecord {
 }
 
 impl IndexRecord {
-    /// Decodes an entry of `index`. Unless `is_whole`, `bytes` are only its beginning.
+    /// Decodes an entry of `index`. If `is_whole` is false, `bytes` is only a prefix of the entry.
     pub(super) fn read(
         &mut self,
         bytes: &[u8],
@@ -53,13 +56,13 @@ impl IndexRecord {
         if is_usual { Ok(()) } else { Err(Unproven) }
     }
 
-    /// The first `columns` of a record, if `bytes` hold them.
+    /// Decodes the first `columns` columns of a record. `None` if `bytes` does not contain them.
     pub(crate) fn beginning(bytes: &[u8], columns: usize) -> Option<Self> {
         let mut record = Self::default();
         record.decode(bytes, columns).ok().and(Some(record))
     }
 
-    /// Returns whether `bytes` hold nothing but these columns.
+    /// Decodes the first `columns` columns. Returns true if `bytes` contains nothing else.
     fn decode(&mut self, bytes: &[u8], columns: usize) -> Result<bool, Unproven> {
         let mut rest = bytes;
         let mut at = varint(&mut rest)?;
@@ -77,7 +80,7 @@ impl IndexRecord {
         self.fields.iter().map(|field| field.value(&self.bytes))
     }
 
-    /// Checks that this entry may come directly after `last`.
+    /// Checks that this entry may directly follow `last`, by the index's order and uniqueness.
     pub(super) fn follows(
         &self,
         last: &Self,
@@ -114,7 +117,7 @@ impl RecordField {
     }
 }
 
-/// All values of a whole record of any size, unless it is malformed.
+/// Decodes all values of a complete record of any size. `None` if the record is malformed.
 pub(crate) fn record_values(bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
     let (mut rest, mut values) = (bytes, Vec::new());
     let mut at = varint(&mut rest).ok()?;
@@ -127,7 +130,7 @@ pub(crate) fn record_values(bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
     (at == bytes.len()).then_some(values)
 }
 
-/// Takes a varint in its shortest form from the front of `bytes`.
+/// Consumes a varint from the front of `bytes`. Fails unless it is in its shortest form.
 pub(super) fn varint(bytes: &mut &[u8]) -> Result<usize, Unproven> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
@@ -174,8 +177,8 @@ fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<RecordField
     })
 }
 
-/// Feeds a value to a hasher. A whole real counts as an integer, because SQLite stores either for
-/// the other.
+/// Feeds a value to a hasher. A real without a fractional part is hashed as an integer, because
+/// SQLite may store either form in place of the other.
 pub(super) fn hash(value: ValueRef<'_>, hasher: &mut impl Hasher) {
     let (kind, number, bytes): (u8, u64, &[u8]) = match value {
         ValueRef::Null => (0, 0, &[]),
@@ -256,7 +259,7 @@ fn trimmed(text: &[u8]) -> &[u8] {
     &text[..text.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)]
 }
 
-/// Converts valid UTF-16.
+/// Converts UTF-16 text to UTF-8. `None` if the text is invalid.
 pub(crate) fn utf8(text: &[u8], encoding: TextEncoding) -> Option<Vec<u8>> {
     let (units, []) = text.as_chunks() else { return None };
     let unit =

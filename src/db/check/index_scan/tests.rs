@@ -1,4 +1,5 @@
-//! `PRAGMA integrity_check` judges the check, on files that are damaged at random.
+//! Tests the file check on randomly corrupted databases, with `PRAGMA integrity_check` as the
+//! reference implementation.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -12,7 +13,7 @@ use crate::db::check::integrity::is_of_rows;
 use crate::db::check::load::{self, LoadError};
 use crate::db::check::untrusted::CheckCancellation;
 
-/// Small pages make deep trees and overflow pages out of few rows.
+/// With small pages, a few rows are enough to produce deep trees and overflow pages.
 const PAGE_BYTES: usize = 512;
 
 const FORMS: [&str; 4] = [
@@ -22,10 +23,10 @@ const FORMS: [&str; 4] = [
     LEGACY,
 ];
 
-/// The file format that ignores DESC.
+/// Selects the legacy file format, which ignores DESC.
 const LEGACY: &str = "-- legacy";
 
-/// Each has a table `t` with the columns `a`, `b` and `c`. The rows come at `|`.
+/// Each schema has a table `t` with the columns `a`, `b` and `c`. Rows are inserted at `|`.
 const SCHEMAS: &[&str] = &[
     "CREATE TABLE t(a, b, c); CREATE INDEX i ON t(a); CREATE INDEX j ON t(b DESC, c); |",
     "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE, b REAL, c TEXT, UNIQUE(b, c));
@@ -48,7 +49,7 @@ const SCHEMAS: &[&str] = &[
      CREATE TABLE pragma_index_list(a UNIQUE); |",
 ];
 
-/// Changes of the schema's text behind SQLite's back.
+/// Text replacements that are applied directly to `sqlite_schema`, without rebuilding indexes.
 const REWRITES: &[(&str, &str)] = &[
     (" DESC", ""),
     ("NOCASE", "BINARY"),
@@ -95,7 +96,7 @@ impl Dice {
     }
 }
 
-/// Makes a sound database. Returns its bytes before and after some last changes.
+/// Creates a valid database. Returns its bytes before and after a final set of changes.
 fn make(path: &Path, form: &str, schema: &str, dice: &mut Dice) -> [Vec<u8>; 2] {
     fs::write(path, []).unwrap();
     let connection = Connection::open(path).unwrap();
@@ -111,7 +112,7 @@ fn make(path: &Path, form: &str, schema: &str, dice: &mut Dice) -> [Vec<u8>; 2] 
     [before, fs::read(path).unwrap()]
 }
 
-/// Writes a damaged version of `sound`.
+/// Writes a corrupted version of `intact` to `path`.
 fn damage(path: &Path, [before, sound]: &[Vec<u8>; 2], dice: &mut Dice) {
     let mut bytes = sound.clone();
     let pages = bytes.len() / PAGE_BYTES;
@@ -150,7 +151,7 @@ fn damage(path: &Path, [before, sound]: &[Vec<u8>; 2], dice: &mut Dice) {
     }
 }
 
-/// What `integrity_check` holds against a file.
+/// Returns the first corruption that `integrity_check` reports for a file.
 fn judge(path: &Path) -> Option<String> {
     let ask = |connection: Connection| {
         let mut statement = connection.prepare("PRAGMA integrity_check(1000000)")?;
@@ -162,7 +163,7 @@ fn judge(path: &Path) -> Option<String> {
     }
 }
 
-/// The entries of all indexes.
+/// Counts the entries of all indexes.
 fn entries(path: &Path) -> i64 {
     let sql = "SELECT sum(ncell) FROM dbstat JOIN sqlite_schema USING(name) WHERE type = 'index'";
     load::open_untrusted(path).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
@@ -172,7 +173,7 @@ fn doubts(path: &Path) -> UnprovenTables {
     scan_during(path, &CheckCancellation::new(|| true), |_| Ok(())).unwrap().1
 }
 
-/// Damages each of `files` databases `times` times.
+/// Creates `files` databases, corrupts each `times` times, and compares the two checks.
 fn compare(files: usize, times: usize) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.db");
@@ -197,7 +198,7 @@ fn compare(files: usize, times: usize) {
                 (None, Err(LoadError::Damaged(how))) if how.contains("of sqlite_schema") => {
                     worse += 1;
                 }
-                // Nor does it count the entries of a partial index.
+                // The integrity check does not count the entries of a partial index.
                 (None, Ok(Some(how))) if how.starts_with("wrong # of entries") => {
                     let before = entries(&path);
                     load::reindex(&path, || true).unwrap();
@@ -244,7 +245,7 @@ fn sqlite_judges_what_the_scans_cannot() {
     for (name, table, rows) in [
         ("long", "t(a, b, c)", "INSERT INTO t VALUES(zeroblob(300000), 1, 2)"),
         ("named", "t(a, b, c, rowid, _rowid_, oid)", "INSERT INTO t(a, b) VALUES(1, 2)"),
-        // More warnings than SQLite gives for one table come before the damage.
+        // Warnings use up SQLite's message limit for the table before it reaches the damage.
         (
             "warned",
             "t(a, b, c /**/)",

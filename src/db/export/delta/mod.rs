@@ -1,10 +1,12 @@
-//! Deltas: the blocks in which a new file differs from an old file on another machine.
+//! Deltas: the blocks in which a new file differs from an old file on another machine. Incremental
+//! backups use them to avoid transferring the whole database.
 //!
 //! The side with the old file sends its [`checksums`]. The side with the new file answers with the
-//! [`difference`]. The first side then reads the new file from [`Patched`]. SQLite changes pages in
-//! place, so a block is compared only with the block at the same offset.
+//! [`difference`]. The first side then reads the new file from [`Patched`]. Because SQLite changes
+//! pages in place, a block is compared only with the block at the same offset.
 //!
-//! The checksums only select the blocks. The SHA-256 of the whole new file proves the result.
+//! The checksums only select which blocks to send. The SHA-256 of the whole new file verifies the
+//! result.
 //!
 //! | stream    | bytes | field, with numbers in big-endian order              |
 //! |-----------|-------|------------------------------------------------------|
@@ -13,7 +15,7 @@
 //! |           | 8     | for each whole block: its CRC-32C and its CRC-32     |
 //! | delta     | 8     | `QLDELT01`                                           |
 //! |           | 8     | length of the new file                               |
-//! |           | 4     | for each step: the number of bytes that stay,        |
+//! |           | 4     | for each step: the number of unchanged bytes,        |
 //! |           | 4 + n | then the number of new bytes, and these bytes        |
 //! |           | 32    | SHA-256 of the new file                              |
 
@@ -32,18 +34,18 @@ pub use patch::Patched;
 const CHECKSUMS_MAGIC: [u8; 8] = *b"QLSUMS01";
 const DELTA_MAGIC: [u8; 8] = *b"QLDELT01";
 
-/// The magic and the length of the file.
+/// Size of a stream's header: the magic bytes and the length of the file.
 const HEAD_BYTES: u64 = 16;
 const CHECKSUM_BYTES: usize = 8;
 
-/// SQLite's usual page size. The checksums then cost 0.2 % of the file.
+/// SQLite's default page size. With blocks of this size, the checksums are 0.2 % of the file.
 const BLOCK_BYTES_MIN: usize = 4096;
 
 /// Bytes read at a time, and the largest block. A chunk fits into a processor's cache.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Bounds the checksums in memory to 8 MiB. A larger file has larger blocks. What the largest
-/// blocks do not cover counts as changed.
+/// Limits the checksums in memory to 8 MiB. A larger file uses larger blocks. Any part of the file
+/// that even the largest blocks do not cover counts as changed.
 const BLOCKS_MAX: usize = 1 << 20;
 
 /// The checksums of an old file.
@@ -54,7 +56,7 @@ pub struct Checksums {
 }
 
 impl Checksums {
-    /// Reads a whole stream that [`checksums`] made.
+    /// Reads a complete stream that [`checksums`] produced.
     pub fn read(mut source: impl Read) -> io::Result<Self> {
         let (block_bytes, blocks) = blocks_of(read_head(&mut source, CHECKSUMS_MAGIC)?);
         let wanted = blocks * CHECKSUM_BYTES;
@@ -88,7 +90,8 @@ impl Checksums {
     }
 }
 
-/// Streams the pieces that `next` puts into an empty buffer. An empty piece ends it.
+/// Returns a reader that calls `next` to refill an empty buffer with each chunk. The stream ends
+/// when `next` leaves the buffer empty.
 pub(crate) fn in_pieces(mut next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
     let mut piece = Cursor::new(Vec::new());
     streams::FnReader(move |buffer| {
@@ -124,7 +127,8 @@ pub fn checksums_bytes(length: u64) -> u64 {
 
 /// Streams the delta that turns the old file into `new`, which has `length` bytes.
 ///
-/// Each chunk ends a step. So the receiver works meanwhile, and the connection is never silent.
+/// A step is emitted at the end of every chunk, even if nothing changed, so that the receiver can
+/// work concurrently and the connection is never idle.
 pub fn difference(old: Checksums, mut new: impl Read, length: u64) -> impl Read {
     let (mut left, mut block) = (length, 0);
     let mut hash = Sha256::new();
@@ -155,8 +159,8 @@ fn blocks_of(length: u64) -> (usize, usize) {
     (block_bytes, capped(length / block_bytes as u64, BLOCKS_MAX))
 }
 
-/// Processors compute both CRCs much faster than a SHA-256. One alone would miss every change to a
-/// value that ends with its own CRC.
+/// Combines two CRCs, which processors compute much faster than a SHA-256. A single CRC would miss
+/// every change to a value that ends with its own CRC.
 fn checksum(block: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut second = flate2::Crc::new();
     second.update(block);

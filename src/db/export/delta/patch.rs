@@ -1,6 +1,8 @@
-//! Reads a new file from an old file and a delta.
+//! Reconstructs a new file from an old file and a delta, which is a series of steps that each keep
+//! some old bytes and then supply some new ones. The parent module has the format.
 //!
-//! The last bytes come only after the SHA-256 has matched. So a wrong file never looks complete.
+//! The last bytes are returned only after the SHA-256 has matched, so that a wrong file never looks
+//! complete.
 
 use std::io::{self, Read};
 
@@ -8,18 +10,20 @@ use sha2::{Digest as _, Sha256};
 
 use super::{DELTA_MAGIC, HEAD_BYTES, at_most, damaged, fill, read_end, read_field, read_head};
 
-/// The new file. An error of the kind `InvalidData` means that this delta cannot give it.
+/// A reader of the new file. An `InvalidData` error means that the file cannot be reconstructed
+/// from this delta.
 pub struct Patched<O, D> {
     /// Dropped after the last byte, because it may pin a snapshot.
     old: Option<O>,
     delta: D,
     length: u64,
-    /// Bytes of the new file that are not yet read; at least `kept + fresh`.
+    /// Unread bytes of the new file. Always at least `kept + fresh`.
     left: u64,
-    /// Bytes that the current step still takes from the old file, and then from the delta.
+    /// Bytes that remain in the current step: `kept` from the old file, then `fresh` from the
+    /// delta.
     kept: u64,
     fresh: u64,
-    /// Bytes of the old file to skip before the next byte that stays.
+    /// Bytes of the old file to skip before the next kept byte.
     replaced: u64,
     delta_bytes: u64,
     hash: Sha256,
@@ -28,7 +32,7 @@ pub struct Patched<O, D> {
 }
 
 impl<O: Read, D: Read> Patched<O, D> {
-    /// Reads the head of `delta`.
+    /// Reads the header of `delta`.
     pub fn new(old: O, mut delta: D) -> io::Result<Self> {
         let length = read_head(&mut delta, DELTA_MAGIC)?;
         Ok(Self {
@@ -46,17 +50,17 @@ impl<O: Read, D: Read> Patched<O, D> {
         })
     }
 
-    /// The length of the new file, as the delta announces it.
+    /// The length of the new file, according to the delta's header.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// The bytes of the delta that were read.
+    /// The number of bytes read from the delta so far.
     pub fn delta_bytes(&self) -> u64 {
         self.delta_bytes
     }
 
-    /// The SHA-256 of the new file, once all of it is read and proven.
+    /// The SHA-256 of the new file, once it has been completely read and verified.
     pub fn sha256(&self) -> Option<[u8; 32]> {
         self.sha256
     }

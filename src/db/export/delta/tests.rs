@@ -26,7 +26,7 @@ fn patch(old: &[u8], delta: &[u8]) -> io::Result<Vec<u8>> {
     all(Patched::new(old, delta)?)
 }
 
-/// Changes a bit, cuts the end off or inserts a byte. Half of the damage hits the first fields.
+/// Flips a bit, truncates or inserts a byte. Half of the time, the damage is in the first fields.
 fn damage(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let limit = if random.chance(500) { 24 } else { bytes.len() as u64 };

@@ -1,26 +1,28 @@
-//! The columns of a table, and which values an INSERT stores in them unchanged (SQLite:
-//! datatype3.html, stricttables.html).
+//! Describes the columns of a table for the dump, and predicts which values an INSERT would store
+//! in them unchanged (SQLite: datatype3.html, stricttables.html). A stored value that an INSERT
+//! would convert or reject needs special treatment: see `db::export::dump::loose`.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
 use crate::db::sql::lexer::Tokens;
 
-/// 2^63. A column of numeric affinity turns smaller whole reals into integers.
+/// 2^63. A column with numeric affinity converts whole reals below this magnitude to integers.
 const INTEGERS_END: f64 = 9_223_372_036_854_775_808.0;
 
 /// A column as `PRAGMA table_xinfo` shows it.
 pub(super) struct DumpColumn {
     pub(super) name: String,
-    /// In upper case.
+    /// The declared type, in upper case.
     pub(super) declared: String,
+    /// The column's position in the primary key, from 1, or 0 if it is not part of the key.
     pub(super) key: i64,
     /// 1 for a hidden column of a virtual table, 2 or 3 for a generated column.
     pub(super) hidden: i64,
     is_required: bool,
 }
 
-/// What a column does with a value.
+/// How a column converts or rejects an inserted value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StorageRule {
     affinity: Affinity,
@@ -38,7 +40,8 @@ enum Affinity {
     Numeric,
 }
 
-/// Reads text of the schema. An old file may have it in Latin-1, but a script must be UTF-8.
+/// Reads schema text, replacing invalid UTF-8. An old file may store Latin-1, but a script must be
+/// UTF-8.
 pub(in crate::db) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<String> {
     Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
 }
@@ -99,9 +102,9 @@ impl StorageRule {
 }
 
 fn is_number(text: &[u8]) -> bool {
-    // SQLite ends a number at a NUL. Older versions did not, and kept such a text.
+    // SQLite ends a number at a NUL. Older versions did not, and stored such a value as text.
     let text = text.split(|byte| *byte == 0).next().unwrap_or(text);
-    // Rust also reads words such as "inf".
+    // Check the characters first, because Rust also parses words such as "inf".
     text.iter()
         .all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' | 9..=13 | b' '))
         && std::str::from_utf8(text).is_ok_and(|text| text.trim().parse::<f64>().is_ok())

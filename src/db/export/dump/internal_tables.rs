@@ -1,6 +1,8 @@
-//! Writes SQLite's own tables `sqlite_sequence` and `sqlite_stat1`.
+//! Dumps SQLite's internal tables `sqlite_sequence` (AUTOINCREMENT counters) and `sqlite_stat1`
+//! (ANALYZE statistics).
 //!
-//! The target of a load may have other tables, so their counters and statistics are left alone.
+//! The database that loads the dump may contain other tables, so the script leaves their counters
+//! and statistics unchanged.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -11,14 +13,14 @@ use super::literal::{literal_of, push_value};
 use super::plan::DumpPlan;
 use super::{DumpWriter, Selection, at};
 
-/// The start of the name of a table that exists only to make SQLite create `sqlite_sequence`.
+/// Name prefix of a table that is created and dropped only to make SQLite create `sqlite_sequence`.
 const HELPER: &str = "quorlite_makes_sqlite_sequence";
 
-/// A row as literals. The first one names a table.
+/// A row as SQL literals. The first literal is a table name.
 type Literals = Vec<Vec<u8>>;
 
 impl DumpWriter<'_> {
-    /// Replaces the AUTOINCREMENT counters, which the INSERTs before it have changed.
+    /// Writes SQL that restores the AUTOINCREMENT counters, which the preceding INSERTs change.
     pub(super) fn sequence(&mut self, plan: &DumpPlan) -> io::Result<()> {
         if !plan.has_sequence {
             return Ok(());
@@ -68,7 +70,8 @@ impl DumpWriter<'_> {
     }
 }
 
-/// Reads the rows about the selected tables. There is about one for each element of the schema.
+/// Reads the rows that refer to the selected tables. They fit in memory, because there is about one
+/// for each schema object.
 fn selected_rows(
     connection: &Connection,
     table: &str,

@@ -10,17 +10,19 @@ use rusqlite::types::ValueRef;
 /// The `expect` message for writes to a `Vec<u8>`, which cannot fail.
 const INFALLIBLE: &str = "a Vec takes all";
 
-/// The sizes of reals whose shortest decimal can be checked. It has at most 27 places, and older
-/// SQLite computes 10^27 exactly.
+/// The magnitudes for which `is_near_a_tie` can check the shortest decimal form. That form has at
+/// most 27 decimal places, and older SQLite versions compute 10^27 exactly.
 const CHECKED_SIZES: Range<f64> = 1e-10..1e15;
 
-/// Older SQLite misreads smaller reals, however many digits they have.
+/// Older SQLite versions misread smaller reals, however many digits they have.
 const READABLE_SIZE_MIN: f64 = 1e-290;
 
-/// 2^128. It scales the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
+/// 2^128. Multiplying by this lifts the smallest real above [`READABLE_SIZE_MIN`], and dividing by
+/// it is exact.
 const SCALE: f64 = f64::from_bits((1023 + 128) << 52);
 
-/// From this size, a placeholder has one byte if possible. Shorter texts are far below any limit.
+/// Texts of this size or more get a one-byte placeholder if possible. Shorter texts are far below
+/// any length limit.
 const LONG_TEXT_BYTES: usize = 4 << 10;
 
 pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
@@ -44,7 +46,7 @@ pub fn push_name(out: &mut Vec<u8>, name: &str) {
     push_quoted(out, name.as_bytes(), b'"');
 }
 
-/// A name in double quotes.
+/// Returns a name in double quotes.
 pub fn quote_name(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -67,7 +69,7 @@ fn push_integer(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// Appends the shortest decimal that every SQLite reads as `number`.
+/// Appends the shortest decimal that every SQLite version parses as `number`.
 fn push_real(out: &mut Vec<u8>, number: f64) {
     let (start, size) = (out.len(), number.abs());
     if number.is_infinite() {
@@ -94,8 +96,8 @@ fn push_real(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Whether `size`, rounded to decimal `places`, is almost halfway to the next real. SQLite 3.40
-/// rounds a decimal to 64 bits and then to 53, so it can arrive at that neighbour.
+/// Whether `size`, rounded to `places` decimal places, is almost halfway to the next real. SQLite
+/// 3.40 rounds a decimal to 64 bits and then to 53, so it could produce that neighbour instead.
 fn is_near_a_tie(size: f64, places: usize) -> bool {
     let bits = size.to_bits();
     let mantissa = u128::from(bits & ((1 << 52) - 1) | (1 << 52));
@@ -116,8 +118,8 @@ fn push_all_digits(out: &mut Vec<u8>, number: f64) {
     out.drain(end - zeros..end);
 }
 
-/// Returns the units of a stored text if a UTF-16 database would change it in a literal. SQLite
-/// replaces a lone surrogate, U+FFFE and U+FFFF when it converts to UTF-16.
+/// Returns the UTF-16 code units of a stored text if a plain literal would not reproduce it. SQLite
+/// replaces lone surrogates, U+FFFE and U+FFFF when it converts to UTF-16.
 pub(super) fn lost_in_utf16(stored: &[u8], is_big_endian: bool) -> Option<Vec<u16>> {
     let unit = if is_big_endian { u16::from_be_bytes } else { u16::from_le_bytes };
     let units = || stored.as_chunks().0.iter().copied().map(unit);
@@ -125,7 +127,8 @@ pub(super) fn lost_in_utf16(stored: &[u8], is_big_endian: bool) -> Option<Vec<u1
     char::decode_utf16(units()).any(is_lost).then(|| units().collect())
 }
 
-/// Appends a text of a UTF-16 database as its bytes. The encoding of the target chooses which.
+/// Appends a text from a UTF-16 database as raw bytes in all three encodings. A CASE expression
+/// selects the encoding of the database that loads the dump.
 pub(super) fn push_encoded(out: &mut Vec<u8>, units: &[u16], text: &[u8]) {
     let bytes =
         |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<_>>();
@@ -185,7 +188,7 @@ pub fn push_blob(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'\'');
 }
 
-/// Appends two hexadecimal digits a byte.
+/// Appends two hexadecimal digits for each byte.
 pub(super) fn push_digits(out: &mut Vec<u8>, bytes: &[u8]) {
     // Arithmetic instead of a table lets the compiler use vector instructions.
     let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'A' - 10 };
@@ -212,7 +215,7 @@ pub(crate) fn push_quoted(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
 fn push_inner(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
     let mut copied = 0;
     for at in memchr::memchr_iter(quote, bytes) {
-        // The quote ends this piece and begins the next one.
+        // Copying the quote with both this span and the next one doubles it.
         out.extend_from_slice(&bytes[copied..=at]);
         copied = at;
     }
@@ -223,7 +226,7 @@ fn push_inner(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
 pub(super) fn is_plain(text: &[u8]) -> bool {
     // The sqlite3 shell drops a carriage return at the end of a line.
     let is_special = |byte: &u8| (*byte == 0) | (*byte == b'\r') | !byte.is_ascii();
-    // A pass without an early end lets the compiler use vector instructions.
+    // A loop without an early exit lets the compiler use vector instructions.
     !text.iter().fold(false, |found, byte| found | is_special(byte))
         || (memchr::memchr2(0, b'\r', text).is_none() && std::str::from_utf8(text).is_ok())
 }

@@ -1,9 +1,12 @@
-//! Lets a dump insert rows that their table would refuse or convert.
+//! Lets a dump reproduce rows that an INSERT into their table would reject or convert.
 //!
-//! An uploaded file can hold such rows if a program has edited its schema table. The dump gives the
-//! table a loose definition, inserts the rows, and puts the true definition back. Both definitions
-//! describe the same b-trees. A load computes the loose one itself and accepts no other, so its
-//! text must never change.
+//! An uploaded file can contain such rows if a program has edited its schema table, for example a
+//! NULL in a column that is now NOT NULL. The dump gives the table a *loose definition* (without
+//! column types, NOT NULL and STRICT), inserts the rows, and then restores the original definition.
+//! Both definitions describe the same b-trees.
+//!
+//! A load computes the loose definition itself and accepts no other text. The output of
+//! `loose_definition` must therefore never change, or existing dumps would no longer load.
 
 use rusqlite::{Connection, OptionalExtension as _};
 
@@ -12,7 +15,7 @@ use super::literal::quote_name;
 use super::schema_sql::{quote, with_writable_schema};
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 
-/// The words that end the type of a column that is not generated.
+/// The keywords that end the type of a column that is not generated.
 const CONSTRAINTS: &[&str] = &[
     "CHECK",
     "COLLATE",
@@ -26,7 +29,7 @@ const CONSTRAINTS: &[&str] = &[
     "UNIQUE",
 ];
 
-/// The table that a script has made loose.
+/// The table that a running script has switched to its loose definition, with both definitions.
 #[derive(Default)]
 pub(in crate::db) struct LoosenedTable {
     name: String,
@@ -35,8 +38,9 @@ pub(in crate::db) struct LoosenedTable {
 }
 
 impl LoosenedTable {
-    /// Gives a table its loose definition, or the true one back. Returns false for any other
-    /// change, and for a table with a `CREATE INDEX`, whose entries may depend on the types.
+    /// Switches a table to its loose definition, or back to the original. Returns false if `sql` is
+    /// any other change, or if the table has an index from `CREATE INDEX`, whose entries may depend
+    /// on the column types.
     pub(in crate::db) fn define(
         &mut self,
         connection: &Connection,
@@ -48,7 +52,8 @@ impl LoosenedTable {
                     AND NOT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'c')";
         let found = connection.query_row(find, [name], |row| row.get::<_, String>(0)).optional()?;
         let Some(current) = found else { return Ok(false) };
-        // The script's text is never stored, so a script cannot choose what the b-trees mean.
+        // The script's own text is never stored, so that a script cannot change how the b-trees are
+        // interpreted.
         let next = if self.name == name && self.loose == current {
             if loose_definition(connection, name, sql)? != current {
                 return Ok(false);
@@ -66,7 +71,7 @@ impl LoosenedTable {
     }
 }
 
-/// The statements that give a table another definition.
+/// Returns the statements that replace a table's definition in `sqlite_schema`.
 pub(super) fn loosening(name: &str, sql: &str) -> String {
     let (name, sql) = (quote(name), quote(sql));
     with_writable_schema(&format!(
@@ -82,14 +87,15 @@ pub(super) fn loose_definition(
 ) -> rusqlite::Result<String> {
     let columns = DumpColumn::all(connection, name)?;
     let keys = columns.iter().filter(|column| column.key > 0).count();
-    // The type decides whether a key is the row id, and what a generated column holds.
+    // Two kinds of column keep their type: INTEGER makes a key the row id, and the type of a
+    // generated column determines its value.
     let loses_type = |column: &DumpColumn| {
         column.hidden == 0 && !(keys == 1 && column.key == 1 && column.declared == "INTEGER")
     };
     let tokens: Vec<Token<'_>> = Tokens::of(sql).skip_while(|token| !token.is_sign("(")).collect();
-    // SQLite rewrites what precedes the columns when it loads the dump.
+    // Normalise the text before the column list, because SQLite rewrites it when it loads the dump.
     let mut text = format!("CREATE TABLE {}", quote_name(name));
-    // `place` counts the tokens of the column, and `column` the commas between columns.
+    // `position` counts the tokens within a column, and `column` the commas between columns.
     let (mut depth, mut column, mut place, mut is_type) = (0_usize, 0, 0, false);
     for (at, token) in tokens.iter().enumerate() {
         if token.kind == Kind::Blank {
@@ -102,7 +108,7 @@ pub(super) fn loose_definition(
                 break;
             }
             let next = tokens[at + 1..].iter().find(|next| next.kind != Kind::Blank);
-            // What remains is the constraint NULL, which takes the same conflict clause.
+            // Dropping NOT leaves the constraint NULL, which accepts the same conflict clause.
             is_dropped = token.is_word("NOT") && next.is_some_and(|next| next.is_word("NULL"));
             is_type |= place == 1 && columns.get(column).is_some_and(loses_type);
             is_type &= !token.is_sign(",") && !CONSTRAINTS.iter().any(|word| token.is_word(word));

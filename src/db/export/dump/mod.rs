@@ -1,19 +1,19 @@
-//! Dumps the database as SQL that both `sqlite3` and Quorlite can load.
+//! Dumps the database as SQL text that both `sqlite3` and Quorlite can load.
 //!
 //! A dedicated thread reads one snapshot row by row. It needs memory for a few chunks and the
-//! largest row. Tables that cannot be dumped cause an error before the first byte.
+//! largest row. A table that cannot be dumped causes an error before the first byte is sent.
 //!
 //! The output is in load order: tables and their rows; virtual tables; counters and statistics;
 //! indexes, views and triggers. Row ids are written where a load would assign different ones.
 //!
-//! A virtual table is created and filled by INSERT if that gives it back, because such SQL needs no
-//! right to write shadow tables. Otherwise its shadow tables are dumped as ordinary tables, and its
-//! row is added to the schema table.
+//! A virtual table is dumped as CREATE and INSERT statements if those reproduce it, because such
+//! SQL needs no permission to write shadow tables. Otherwise its shadow tables are dumped as
+//! ordinary tables, and its row is inserted directly into `sqlite_schema`.
 //!
 //! A blob above 500 MB or a text above 1 GB is written, but exceeds SQLite's statement limit.
 //!
-//! The dump omits `sqlite_stat4` (many `sqlite3` builds lack it, and ANALYZE recreates it) and the
-//! page size.
+//! The dump omits the page size and `sqlite_stat4`, which many `sqlite3` builds do not support and
+//! ANALYZE recreates.
 
 mod column;
 mod internal_tables;
@@ -44,8 +44,9 @@ pub(crate) use module::{RowStorage, VirtualModule};
 pub(in crate::db) use schema_sql::with_writable_schema;
 pub(crate) use schema_sql::{quote, terminator};
 
-/// The version of the dump's text. Raise it with every change of the text, because a scrub compares
-/// digests of the text only between nodes with the same version.
+/// The version of the dump format. Increment it whenever the output changes, because the scrub (the
+/// background corruption check) compares digests of the dump only between nodes with the same
+/// version.
 pub(crate) const TEXT_VERSION: u64 = 4;
 
 /// Which tables a dump holds.
@@ -112,7 +113,8 @@ impl Selection {
 
 impl DumpWriter<'_> {
     fn write(&mut self, plan: &DumpPlan) -> io::Result<()> {
-        // Newer shells allow writes to the schema table only in a text with these first two lines.
+        // Newer sqlite3 shells allow writes to the schema table only in a script that begins with
+        // these two lines.
         self.line("PRAGMA foreign_keys=OFF;")?;
         self.line("BEGIN TRANSACTION;")?;
         if self.is_utf16 {
@@ -136,7 +138,8 @@ impl DumpWriter<'_> {
     }
 
     fn tables(&mut self, tables: &[DumpObject]) -> io::Result<()> {
-        // A row may violate a CHECK. Finding out would slow down every dump.
+        // An existing row may violate a CHECK. Testing for that would slow down every dump, so the
+        // script always disables the constraints.
         let has_checks = tables.iter().any(|table| table.has_keyword("CHECK"));
         if has_checks {
             self.line("PRAGMA ignore_check_constraints=ON;")?;
@@ -159,8 +162,8 @@ impl DumpWriter<'_> {
         refill.form.as_ref().map_or(Ok(()), |form| self.rows(&table.element, form))
     }
 
-    /// Declares a virtual table whose shadow tables exist already, in the form of the sqlite3
-    /// shell. The load then needs neither the table's module nor its tokenizer.
+    /// Declares a virtual table whose shadow tables already exist, by inserting its schema row as
+    /// the sqlite3 shell does. The load then needs neither the table's module nor its tokenizer.
     fn schema_row(&mut self, element: &DumpObject) -> io::Result<()> {
         let [name, sql] = [&element.name, &element.sql].map(|text| quote(text));
         let insert = format!(

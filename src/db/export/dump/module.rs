@@ -1,12 +1,16 @@
-//! Reads from `CREATE VIRTUAL TABLE` its module, where its rows are, and which shadow tables it
-//! has.
+//! Parses `CREATE VIRTUAL TABLE` statements to determine a table's module, where its rows are
+//! stored, and which shadow tables (the ordinary tables in which a module keeps its data) belong to
+//! it.
+//!
+//! The dump uses this to choose between writing INSERTs and copying the shadow tables. The file
+//! checks use it too.
 
 use std::collections::BTreeSet;
 
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::scan;
 
-/// FTS5 accepts any prefix of an option's name, and takes the first match in this order.
+/// FTS5 accepts any prefix of an option's name, and uses the first match in this order.
 const FTS5_OPTIONS: &[&str] = &[
     "tokenize",
     "content",
@@ -17,20 +21,21 @@ const FTS5_OPTIONS: &[&str] = &[
     "tokendata",
 ];
 
-/// With these options, the rows do not show all that is stored, a load needs a function of the
-/// application, or SQLite 3.40 cannot create the table.
+/// A table with one of these options cannot be dumped as INSERTs: its rows do not show all stored
+/// data, a load would need an application's function, or SQLite 3.40 cannot create it.
 const OPTIONS_NOT_PORTABLE: &[&str] =
     &["content", "contentless_delete", "contentless_unindexed", "locale", "tokendata", "compress"];
 
 /// The columns of the `_stat` table of FTS3 and FTS4.
 const STAT_COLUMNS: &str = "(id INTEGER PRIMARY KEY, value BLOB)";
 
-/// The tables that virtual tables have created for themselves. `PRAGMA table_list` cannot tell,
-/// because it goes by name alone and so includes user tables with such a name.
+/// The lower-case names of the tables that virtual tables have created for their data.
+/// `PRAGMA table_list` is not used, because it goes by name alone and so includes user tables with
+/// such a name.
 pub(crate) struct ShadowTables(BTreeSet<String>);
 
 impl ShadowTables {
-    /// Finds them from the name and SQL of every element of a schema.
+    /// Finds the shadow tables, given the name and SQL of every object in a schema.
     pub(crate) fn of<'s>(schema: impl Iterator<Item = (&'s String, &'s String)> + Clone) -> Self {
         let mut names = BTreeSet::new();
         for (name, sql) in schema.clone().filter(|(_, sql)| scan::is_virtual_table(sql)) {
@@ -66,7 +71,7 @@ pub(crate) enum RowStorage {
     Own,
     /// In the named table, from which the index can be rebuilt.
     External(String),
-    /// It keeps an index and no rows (`content=''`): there is nothing to insert.
+    /// The table has an index but no rows (`content=''`), so there is nothing to insert.
     Contentless,
     /// The table stores no rows. It shows data kept elsewhere.
     None,
@@ -101,8 +106,8 @@ impl VirtualModule {
         }
     }
 
-    /// Whether CREATE and INSERTs give the table back, also in an older `sqlite3`. Only the SQL
-    /// decides, so the answer does not depend on a node's extensions.
+    /// Whether CREATE and INSERT statements reproduce the table, even in an older `sqlite3`. The
+    /// answer depends only on the SQL, and not on the extensions that a node has loaded.
     pub(super) fn is_portable(&self) -> bool {
         match self.name.as_str() {
             "fts3" | "fts4" | "fts5" => {
@@ -114,7 +119,7 @@ impl VirtualModule {
         }
     }
 
-    /// Whether an argument names a tokenizer that SQLite 3.40 lacks.
+    /// Whether an argument specifies a tokenizer that SQLite 3.40 does not have.
     fn is_rare_tokenizer(&self, argument: &str) -> bool {
         let argument = argument.to_ascii_lowercase();
         let words = argument.split(|sign: char| !sign.is_alphanumeric() && sign != '_');

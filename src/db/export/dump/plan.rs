@@ -1,6 +1,9 @@
-//! Plans a dump from the schema, and rejects tables that cannot be dumped before output starts.
+//! Plans a dump from the schema: which objects to write, and in which order. Tables that cannot be
+//! dumped are rejected here, before any output is sent.
 //!
-//! Decides whether CREATE and INSERTs give a virtual table back, and reads its settings.
+//! For each virtual table, the plan decides whether CREATE and INSERT statements can reproduce it,
+//! and if so reads its settings. Otherwise the dump contains its shadow tables (the ordinary tables
+//! in which its module keeps the data).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,16 +28,16 @@ const FTS5_SETTINGS: &[&str] =
 /// The row of the `_stat` table in which FTS3 and FTS4 keep `automerge`.
 const AUTOMERGE_ROW: i64 = 2;
 
-/// One element of the schema.
+/// A table, index, view or trigger from `sqlite_schema`.
 #[derive(Clone, Debug)]
 pub(super) struct DumpObject {
     kind: String,
     pub(super) name: String,
-    /// Its name in the database. Only the table of keys has another in the dump.
+    /// The name in the database. It differs from `name` only for the table of idempotency keys.
     pub(super) source: String,
     table: String,
     pub(super) sql: String,
-    /// Whether its name is not UTF-8, so that `name` has U+FFFD.
+    /// Whether the stored name is not UTF-8, in which case `name` contains U+FFFD.
     is_misnamed: bool,
 }
 
@@ -58,7 +61,7 @@ pub(super) struct DumpPlan {
     /// Whether `sqlite_sequence` exists. `has_statistics` is the same for `sqlite_stat1`.
     pub(super) has_sequence: bool,
     pub(super) has_statistics: bool,
-    /// Indexes, views and triggers, in the order they were made.
+    /// Indexes, views and triggers, in order of creation.
     pub(super) others: Vec<DumpObject>,
     pub(super) encoding: String,
     pub(super) user_version: i64,
@@ -121,12 +124,14 @@ impl DumpPlan {
 }
 
 impl DumpObject {
-    /// Whether the SQL has this keyword, which must be one that SQLite never takes for a name.
+    /// Whether the SQL contains `keyword`, which must be a word that SQLite never accepts as a
+    /// name.
     pub(super) fn has_keyword(&self, keyword: &str) -> bool {
         Tokens::of(&self.sql).any(|token| token.is_word(keyword))
     }
 
-    /// With U+FFFD in a name, the rows could not be read, and two names might become one.
+    /// Rejects names that are not UTF-8. With U+FFFD substituted, the rows could not be read and
+    /// two names might collide.
     fn check_names(&self, connection: &Connection) -> io::Result<()> {
         let has_columns = self.kind == "table" && self.sql.contains(char::REPLACEMENT_CHARACTER);
         let columns = has_columns.then(|| DumpColumn::all(connection, &self.name));
@@ -181,7 +186,8 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
         Ok(DumpObject { kind: row.get(0)?, source: name.clone(), name, table, sql, is_misnamed })
     })?;
     let mut elements: Vec<DumpObject> = elements.collect::<Result<_, _>>()?;
-    // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
+    // A trigger may spell its table in a different case. SQL ignores case, but a selection does
+    // not.
     let tables = elements.iter().filter(|element| element.kind != "trigger");
     let declared: BTreeMap<_, _> =
         tables.map(|table| (table.name.to_ascii_lowercase(), table.name.clone())).collect();
@@ -193,7 +199,7 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
     Ok(elements)
 }
 
-/// Gives the hidden table of keys a name that plain SQL can create.
+/// Renames the hidden table of idempotency keys to a name that plain SQL can create.
 fn rename_keys(elements: &mut [DumpObject]) -> io::Result<()> {
     let is_free = |name: &&str| !elements.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     let free = [keys::PLAIN, keys::SPARE].into_iter().find(is_free);
@@ -207,7 +213,7 @@ fn rename_keys(elements: &mut [DumpObject]) -> io::Result<()> {
     Ok(())
 }
 
-/// What follows the CREATE of a virtual table.
+/// The statements that follow the CREATE of a virtual table.
 #[derive(Debug)]
 pub(super) struct VirtualInserts {
     /// The special INSERTs that change the settings of a full-text index.
@@ -217,7 +223,7 @@ pub(super) struct VirtualInserts {
 }
 
 impl VirtualInserts {
-    /// Returns `None` if only its shadow tables give the table back.
+    /// Returns `None` if the table can only be reproduced by dumping its shadow tables.
     pub(super) fn of(
         connection: &Connection,
         name: &str,
@@ -238,14 +244,15 @@ impl VirtualInserts {
             Ok::<_, rusqlite::Error>(settings.map(|settings| Self { settings, form }))
         };
         match read() {
-            // The module refuses the table's arguments, or a shadow table is missing.
+            // The module rejects the table's arguments, or a shadow table is missing.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::Unknown) => Ok(None),
             other => other,
         }
     }
 }
 
-/// Returns `None` if a setting is not portable.
+/// Returns the INSERTs that restore an FTS5 table's settings, or `None` if a setting is not
+/// portable.
 fn fts5_settings(connection: &Connection, name: &str) -> rusqlite::Result<Option<Vec<u8>>> {
     let (shadow, name) = (quote_name(&format!("{name}_config")), quote_name(name));
     let sql = format!("SELECT k, v FROM {shadow} WHERE k <> 'version' ORDER BY k");

@@ -1,7 +1,7 @@
-//! Writes a table's rows as INSERTs, in row id order.
+//! Writes a table's rows to a SQL dump as INSERTs, in row id order.
 //!
-//! A row id is omitted if a load would assign it anyway (the previous id plus one). All others are
-//! written, so the loaded table keeps its ids. A row of plain UTF-8 needs no allocation.
+//! A row id is omitted if a load would assign it anyway (the previous id plus one). All other ids
+//! are written, so that the loaded table keeps them. A row of plain UTF-8 needs no allocation.
 
 use std::io;
 
@@ -20,10 +20,10 @@ use crate::db::run::raw;
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
-/// SQLite's limit on the columns of a result. A table that reaches it leaves no room for row ids.
+/// SQLite's limit on result columns. If a table has this many, its row ids cannot be selected too.
 const COLUMNS_MAX: usize = 2_000;
 
-/// Larger values are written in pieces of this many bytes.
+/// Larger values are written in chunks of this many bytes.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// How a table is read and its rows are written.
@@ -31,11 +31,11 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(super) struct InsertFormat {
     /// Columns that are written.
     columns: Vec<String>,
-    /// The rule of each of these columns.
+    /// How each of these columns converts or rejects values.
     rules: Vec<StorageRule>,
-    /// The name under which row ids are written: for a virtual table always, and else only where a
-    /// load would assign a different id. `None` if the table has no row ids, a column holds them,
-    /// or all their aliases are hidden.
+    /// The column name under which row ids are written: always for a virtual table, and otherwise
+    /// only where a load would assign a different id. `None` if the table has no row ids, a column
+    /// holds them, or columns shadow all their aliases.
     id: Option<&'static str>,
     /// A virtual table may have hidden columns, so its INSERTs name the columns. Other tables are
     /// scanned with NOT INDEXED, because an index would change the row order.
@@ -51,7 +51,7 @@ impl InsertFormat {
         let has_alias = !has_index && columns.iter().any(|column| column.key > 0);
         let has_hidden_id = !has_alias && !has_option(&table.sql, "WITHOUT");
         let free_name = rowid_name(&columns);
-        // Generated columns take no value.
+        // Generated columns cannot be inserted.
         columns.retain(|column| column.hidden == 0);
         let id = if has_hidden_id && columns.len() < COLUMNS_MAX { free_name } else { None };
         let is_strict = has_option(&table.sql, "STRICT");
@@ -79,7 +79,7 @@ impl InsertFormat {
         Ok(Self { rules: vec![StorageRule::ANY; columns.len()], columns, id, is_virtual: true })
     }
 
-    /// The names of the columns, after that of the row id.
+    /// The comma-separated column names, preceded by `id` if there is one.
     fn list(&self, id: Option<&str>) -> String {
         let columns = self.columns.iter().map(|column| quote_name(column));
         id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>().join(",")
@@ -99,8 +99,9 @@ impl InsertFormat {
 }
 
 impl DumpWriter<'_> {
-    /// Writes all rows of a table. From the first value that the table would not take as it is, the
-    /// rows are written under a loose definition.
+    /// Writes all rows of a table. From the first value that an INSERT would reject or convert, the
+    /// rows are written under a loose definition, which has no types or NOT NULL (see
+    /// `db::export::dump::loose`).
     pub(super) fn rows(&mut self, table: &DumpObject, form: &InsertFormat) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
@@ -111,7 +112,8 @@ impl DumpWriter<'_> {
         let (mut last_id, mut is_loose) = (0_i64, false);
         let mut rows = statement.query([]).map_err(failed)?;
         while let Some(row) = rows.next().map_err(failed)? {
-            // On the way to UTF-8, SQLite joins a lone surrogate with what follows it.
+            // When converting to UTF-8, SQLite merges a lone surrogate with the next code unit, so
+            // inspect the stored UTF-16.
             let lost = self.is_utf16.then(|| raw::utf16_texts(connection, &select, lost_in_utf16));
             let id: Option<i64> = (first > 0).then(|| row.get(0)).transpose().map_err(failed)?;
             let is_next = |id: i64| last_id >= 0 && last_id.checked_add(1) == Some(id);
@@ -131,7 +133,8 @@ impl DumpWriter<'_> {
                     self.sink.chunk().push(b',');
                 }
                 let value = row.get_ref(column).map_err(failed)?;
-                // A large value sends the start of the row, so the whole row is checked before it.
+                // Writing a large value flushes the start of the row, after which the loose
+                // definition could not be put before it. Check the whole row first.
                 let is_kept = rule.keeps(value)
                     && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
                 if !is_kept && !is_loose {
@@ -158,7 +161,7 @@ impl DumpWriter<'_> {
         Ok(())
     }
 
-    /// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
+    /// Writes a value. A large value is written in chunks to avoid buffering the whole literal.
     fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
         type Push = fn(&mut Vec<u8>, &[u8]);
         let (begin, pieces, push_piece, end): (_, _, Push, _) = match value {
@@ -188,7 +191,7 @@ fn is_large(value: ValueRef<'_>) -> bool {
     matches!(value, ValueRef::Text(bytes) | ValueRef::Blob(bytes) if bytes.len() > PIECE_BYTES)
 }
 
-/// The first name for the row id that no column has taken.
+/// Returns the first alias of the row id that no column name shadows.
 fn rowid_name(columns: &[DumpColumn]) -> Option<&'static str> {
     ROWID_NAMES
         .into_iter()

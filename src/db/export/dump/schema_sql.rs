@@ -1,11 +1,13 @@
-//! Turns the SQL of the schema table into statements that a script reader takes as a whole.
+//! Turns the SQL stored in `sqlite_schema` into dump statements that both the sqlite3 shell and
+//! Quorlite's load read as exactly one statement each, whatever comments or trailing text the
+//! stored SQL has.
 
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 
-/// Returns the SQL of an element with its semicolon. Only its comments may change.
+/// Returns a schema object's SQL with a terminating semicolon. Only its comments may change.
 pub(super) fn terminated(sql: &str) -> String {
-    // SQLite ignores what follows the first statement of an element, so a load must not run it.
+    // SQLite ignores anything after the first statement in a schema row, so a load must not run it.
     let first = Splitter::pieces(sql).first().copied().unwrap_or(sql);
     let tokens: Vec<Token<'_>> = Tokens::of(first).collect();
     let mut text = String::new();
@@ -14,7 +16,7 @@ pub(super) fn terminated(sql: &str) -> String {
             text.push_str("/**/");
         }
         match token.text.strip_prefix("--").map(str::trim_end) {
-            // A load refuses a comment that continues after a carriage return.
+            // A load rejects a comment that continues after a carriage return.
             Some(inner) if inner.contains('\r') => text.push_str(&token.text.replace('\r', " ")),
             _ => text.push_str(token.text),
         }
@@ -22,7 +24,7 @@ pub(super) fn terminated(sql: &str) -> String {
     text + terminator(first)
 }
 
-/// What ends a statement. An open comment would swallow a plain semicolon.
+/// Returns the text that terminates `sql`. An unclosed comment would swallow a plain semicolon.
 pub(crate) fn terminator(sql: &str) -> &'static str {
     let last = Tokens::of(sql).last().map_or("", |token| token.text);
     match last {
@@ -33,7 +35,7 @@ pub(crate) fn terminator(sql: &str) -> &'static str {
     }
 }
 
-/// The shell takes a line with only `go` or `/` for a semicolon.
+/// The sqlite3 shell treats a line that contains only `go` or `/` as a semicolon.
 fn ends_a_statement_in_the_shell(before: &str, token: &Token<'_>, after: &[Token<'_>]) -> bool {
     (token.is_word("GO") || token.is_sign("/"))
         && before.trim_end_matches([' ', '\t']).ends_with('\n')
@@ -43,12 +45,12 @@ fn ends_a_statement_in_the_shell(before: &str, token: &Token<'_>, after: &[Token
             .any(|next| next.text.contains('\n'))
 }
 
-/// Encloses a statement that writes the schema table. RESET makes SQLite read the schema anew.
+/// Wraps a statement that writes to the schema table. RESET makes SQLite reload the schema.
 pub(in crate::db) fn with_writable_schema(statement: &str) -> String {
     format!("PRAGMA writable_schema=ON;\n{statement}\nPRAGMA writable_schema=RESET;\n")
 }
 
-/// A text as one literal, which is the only form that a load accepts for the schema table.
+/// Quotes `text` as a single literal, the only form that a load accepts for the schema table.
 pub(crate) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

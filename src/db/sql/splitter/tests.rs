@@ -1,4 +1,4 @@
-//! Tests of the splitter.
+//! Tests of splitting SQL into statements, from a text and from a stream.
 
 use super::*;
 

@@ -1,16 +1,18 @@
-//! Remembers the pages that the running batch has read from a file.
+//! Keeps copies of the pages that the running batch of requests has read from a file into the draft
+//! (the leader's copy-on-write overlay).
 //!
-//! An entry encodes the difference from the database's page, so each changed page is needed twice:
-//! by SQLite, and when the batch ends. The first read has verified the checksum, so a copy saves a
-//! second system call and a second verification. The copies are dropped after each batch, because
-//! damage that appears later must still fail a write before it reaches the log.
+//! A log entry encodes the difference from the database's page, so each changed page is needed
+//! twice: by SQLite, and for encoding when the batch ends. The first read has verified the
+//! checksum, so a copy saves a second system call and a second verification. The copies are dropped
+//! after each batch, because damage that appears later must still fail a write before it reaches
+//! the log.
 
 use crate::memory;
 
 /// Enough for the pages of a typical batch.
 const BYTES_MAX: usize = 1 << 20;
 
-/// The same under a small budget, whose batches are shorter.
+/// The lower bound under a small memory budget, where batches are shorter.
 const BYTES_MIN: usize = 384 << 10;
 
 #[derive(Default)]

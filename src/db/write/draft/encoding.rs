@@ -1,4 +1,5 @@
-//! Compares each page that a batch has written with its previous version, and encodes the changes.
+//! Turns a finished batch of the draft (the leader's copy-on-write overlay) into the page changes
+//! of a log entry, by comparing each written page with its previous version.
 
 use std::io::{self, Write};
 
@@ -22,7 +23,8 @@ impl Draft {
         let (shared_before, mut frames) = (self.shared_before(), 0);
         let shared_after = shared_before.min(prefix.pages_min);
         for (&number, old) in prefix.written.range(..=prefix.pages) {
-            // The entry will patch the database's page, so damage there must fail it before the
+            // Prefer the database's page to an already applied overlay version. The entry will
+            // patch the database's page, so damage there must fail the write before it reaches the
             // log.
             let old = old.as_ref().filter(|version| version.batch >= self.first_unapplied);
             let overwritten = self.written.get(&number).map(Option::as_ref);
@@ -40,7 +42,7 @@ impl Draft {
     }
 }
 
-/// The places where a version of a page can be read without a copy.
+/// Reads versions of pages, without copying those that are already in memory.
 struct VersionReader<'d> {
     draft: &'d Draft,
     base: &'d CacheVersion,
@@ -48,8 +50,9 @@ struct VersionReader<'d> {
 }
 
 impl VersionReader<'_> {
-    /// Returns a page as entries see it, and uses `buffer` only if it must. Without a `version`, the
-    /// page is that of the database, or zeros if it is beyond the page `shared`.
+    /// Returns a page in the form that entries use, and copies it into `buffer` only if necessary.
+    /// Without a `version`, the page comes from the database, or is zeros if `number` exceeds
+    /// `shared`.
     fn read<'p>(
         &'p self,
         number: u32,
@@ -58,7 +61,7 @@ impl VersionReader<'_> {
         buffer: &'p mut [u8],
     ) -> io::Result<&'p [u8]> {
         let in_place = match version {
-            // Its counters must be cleared in a copy.
+            // The node-specific counters in page 1 must be cleared in a copy.
             _ if number == 1 => None,
             Some(version) => self.draft.store.bytes(&version.content),
             None if number <= shared.min(self.base.pages) => {

@@ -1,11 +1,15 @@
 //! The draft: a copy-on-write overlay of the database, in which the leader runs SQL.
 //!
-//! The connection sees an ordinary file, but its writes go to the overlay. The changes of each
-//! batch of requests become a log entry. Once that commits, every node, including the leader,
-//! writes the pages into its database.
+//! The leader must learn which pages a request changes before Raft has committed anything. Its
+//! write connection therefore sees an ordinary file, but the writes go to the overlay. The changes
+//! of each *batch* of requests are encoded as a *step*, which becomes a log entry. Once the entry
+//! commits, every node, including the leader, writes the pages into its database.
 //!
-//! SQL thus runs some entries ahead of the log, while readers see only committed data. If an entry
-//! is lost, the draft is dropped and a new one starts from the database.
+//! The draft can thus be several entries ahead of the database, while readers see only committed
+//! data. If an entry is lost, the draft is dropped and a new one starts from the database.
+//!
+//! Within a batch, `keep` sets a boundary between requests. The writes after the boundary can be
+//! discarded (`forget_written`) or left for the next batch (`take_kept`).
 
 mod checked_reads;
 mod encoding;
@@ -38,11 +42,12 @@ pub(in crate::db) use paged_file::PagedFile;
 pub(crate) use scratch::SpooledFile;
 pub(crate) use scratch::counting_spills;
 
-/// Already applied pages kept in the scratch file, because later requests often change them again.
-/// They must fit into its memory with a batch, so a small budget keeps fewer.
+/// The number of already applied pages that stay in the overlay, because later requests often
+/// change them again. They must fit into the overlay's memory together with a batch, so a small
+/// memory budget keeps fewer.
 const APPLIED_VERSIONS_MAX: usize = 256;
 
-/// Encoded changes are written in pieces of up to this size. Each may cost two system calls.
+/// Encoded changes are written in chunks of up to this size. Each chunk may cost two system calls.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// The memory that a changed page takes in the overlay's maps.
@@ -51,7 +56,7 @@ const VERSION_BYTES: usize = 104;
 /// Disk space that a WAL frame takes beyond its page: a header of 24 bytes, and 8 in the WAL index.
 pub(in crate::db) const FRAME_EXTRA_BYTES: u64 = 32;
 
-/// The page size in page 1. 1 stands for the largest.
+/// The offset of the page size in page 1. The value 1 means 65536.
 const PAGE_SIZE_AT: u64 = 16;
 
 /// Keeps a provisional `data_version` within the integers that JavaScript holds exactly.
@@ -60,7 +65,7 @@ const PROVISIONAL_VERSIONS: u64 = 1 << 52;
 /// A page stored in the overlay.
 struct OverlayPage {
     content: PageContent,
-    /// The batch that wrote it.
+    /// The number of the batch that wrote the page.
     batch: u64,
 }
 
@@ -70,12 +75,12 @@ struct PendingBatch {
     /// Page count after the batch. `pages_min` is the lowest count during the batch.
     pages: u32,
     pages_min: u32,
-    /// Pages that applying the batch writes to the WAL.
+    /// The number of frames that applying the batch writes to the WAL.
     frames: u64,
     prepared: PreparedPages,
 }
 
-/// The part of the current batch that is kept so far. It can still become a batch of its own.
+/// The part of the current batch up to the last `keep`. It can still become a separate batch.
 struct BatchPrefix {
     /// The pages written, each with its previous version.
     written: BTreeMap<u32, Option<OverlayPage>>,
@@ -93,22 +98,25 @@ impl BatchPrefix {
 /// The overlay of changed pages on top of the database.
 pub(in crate::db) struct Draft {
     base: WriteBackCache,
-    /// The database's page size. The overlay keeps it even if a VACUUM gives the draft another.
+    /// The database's page size. The overlay keeps using it even if a VACUUM changes the draft's
+    /// page size.
     page_bytes: usize,
     /// Whether a batch has changed the page size. No other batch may follow.
     is_resized: bool,
-    /// Whether the overlay lacks pages of unapplied batches. Nothing may run until they are
-    /// applied.
+    /// Whether pages of unapplied batches were evicted from the overlay. No SQL may run until those
+    /// batches are applied.
     is_evicted: bool,
-    /// Bytes of the file that SQLite sees. With smaller pages, it can end inside one of ours.
+    /// The length of the file that SQLite sees. After a change to smaller pages, the file can end
+    /// inside an overlay page.
     length: u64,
-    /// Pages in the database.
+    /// The page count of the underlying database.
     base_pages: u32,
     /// Finished batches that are not yet applied, oldest first.
     ahead: VecDeque<PendingBatch>,
     /// The draft's page count. `pages_min` is the lowest count since the last `keep`.
     pages: u32,
     pages_min: u32,
+    /// The latest version of each page in the overlay.
     versions: BTreeMap<u32, OverlayPage>,
     kept: BatchPrefix,
     /// Pages written since the last `keep`, each with its previous version.
@@ -123,11 +131,11 @@ pub(in crate::db) struct Draft {
     chain: ChainChecksum,
     /// A random value that distinguishes this draft's steps from those of other drafts.
     nonce: u64,
-    /// How often SQLite has written a page.
+    /// The number of page writes that SQLite has made.
     page_writes: u64,
 }
 
-/// The chain checksums before and after one batch.
+/// The chain checksum (the running checksum over all page changes) before and after one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) struct ChainStep {
     pub(super) from: ChainChecksum,
@@ -162,7 +170,8 @@ impl Draft {
         }
     }
 
-    /// Comes before requests run. Their pages may go to `cache_slots`.
+    /// Call this before running requests. Their pages may be stored directly in `cache_slots`, the
+    /// memory of the write-back cache.
     pub(super) fn begin_requests(&mut self, cache_slots: Weak<PageSlots>) {
         self.store.cache_slots = cache_slots;
         self.checked_reads.get_mut().clear();
@@ -280,7 +289,7 @@ impl Draft {
         self.is_resized
     }
 
-    /// Hands out the prepared pages of a step, if it is one of this draft's.
+    /// Removes and returns the prepared pages of `step`, if this draft produced that step.
     pub(in crate::db) fn take_prepared(&mut self, step: ChainStep) -> Option<PreparedPages> {
         let pending = self.ahead.iter_mut().find(|pending| pending.step == step)?;
         Some(std::mem::take(&mut pending.prepared))
@@ -294,12 +303,13 @@ impl Draft {
         };
         self.base_pages = pending.pages;
         self.first_unapplied += 1;
-        // A rollback leaves few versions in a large file, so the file's size counts too.
+        // A rollback can leave few versions in a large temporary file, so a spill also triggers
+        // eviction.
         let is_spilled = self.store.scratch.is_spilled();
         let has_surplus = self.is_evicted || self.versions.len() > self.versions_max || is_spilled;
         let (first_unapplied, store) = (self.first_unapplied, &mut self.store);
         self.versions.retain(|_, version| {
-            // A shared page must not keep the cache from freeing its memory.
+            // A page that is shared with the cache must not keep the cache from freeing its memory.
             let is_shared = matches!(version.content, PageContent::Shared(_));
             let is_kept = version.batch >= first_unapplied || !(has_surplus || is_shared);
             if !is_kept {
@@ -308,7 +318,8 @@ impl Draft {
             is_kept
         });
         if has_surplus {
-            // Slack makes evictions rarer, but the overlay of a small budget would spill.
+            // Slack makes evictions rarer, but under a small memory budget it would spill the
+            // overlay.
             let slack = if memory::shares().is_small() { 0 } else { 2 * self.versions.len() };
             self.versions_max = memory::scaled(APPLIED_VERSIONS_MAX) + slack;
             if self.versions.is_empty() && self.written_bytes() == 0 {
@@ -318,7 +329,8 @@ impl Draft {
         true
     }
 
-    /// Frees the overlay between two batches. The database has the pages once it has caught up.
+    /// Frees the overlay between two batches. The database has the pages again once all pending
+    /// batches are applied.
     pub(super) fn evict(&mut self) {
         self.is_evicted = !self.is_caught_up() && (self.is_evicted || !self.versions.is_empty());
         self.versions = BTreeMap::new();
@@ -334,12 +346,13 @@ impl Draft {
         (self.kept.written.len() + self.written.len()) as u64 * self.page_bytes as u64
     }
 
-    /// The memory that the overlay needs to remember those pages.
+    /// The memory that the overlay needs to track the pages written since the last `keep`.
     pub(super) fn written_memory(&self) -> usize {
         self.written.len() * VERSION_BYTES
     }
 
-    /// Bytes that the finished batches add to the disk: when applied, and in the next checkpoint.
+    /// The disk space that the pending batches need: the bytes added when they are applied, and the
+    /// bytes added by the next checkpoint.
     pub(super) fn space_needed(&self) -> (u64, u64) {
         if self.is_resized {
             return (self.length, 0);
@@ -360,8 +373,9 @@ impl Draft {
         self.ahead.is_empty()
     }
 
-    /// The `data_version` for a request that begins now. Changes that are not applied yet have no
-    /// index, and may never get one. Such a state gets a negative number that no other state has.
+    /// The `data_version` for a request that begins now, which is normally the index of the last
+    /// entry that changed data. Unapplied changes have no index and may never get one, so such a
+    /// state gets a unique negative number.
     pub(super) fn data_version(&self) -> i64 {
         if self.written_bytes() == 0 && self.ahead.iter().all(|pending| pending.frames == 0) {
             return self.base.last_change().cast_signed();
@@ -375,7 +389,8 @@ impl Draft {
         self.base_pages.min(cut.unwrap_or(u32::MAX))
     }
 
-    /// The last page that falls through to the database. Later pages without a version are zero.
+    /// The highest page number that is read from the database if the overlay has no version of it.
+    /// Higher pages without a version read as zeros.
     fn shared(&self) -> u32 {
         self.shared_before().min(self.kept.pages_min).min(self.pages_min)
     }

@@ -1,8 +1,9 @@
-//! Holds the bytes of the pages that SQLite has written to a draft.
+//! Stores the contents of the pages that SQLite has written to the draft (the leader's
+//! copy-on-write overlay of the database).
 //!
-//! The pages of an ordinary request go straight into the memory of the write-back cache. Once their
-//! entry is committed, the cache takes them over without another copy. The pages of a bulk change,
-//! and any that do not fit, go to a scratch file that spills to the disk.
+//! The pages of an ordinary request go straight into the memory of the write-back cache, so that
+//! the cache can take them over without a copy once their entry is committed. The pages of a bulk
+//! change, and any that do not fit, go to a temporary buffer that spills to disk.
 
 use std::io;
 use std::path::Path;
@@ -11,10 +12,11 @@ use std::sync::{Arc, Weak};
 use super::SpooledFile;
 use crate::db::cache::{CachedPage, PageSlots};
 
-/// Where one version of a page is. Pass it to [`OverlayStore::release`] when it is replaced.
-/// It is small because a bulk change holds one for each page, and is charged for that memory.
+/// The location of one version of a page. Pass it to [`OverlayStore::release`] when the version is
+/// replaced. The type is kept small because a bulk change holds one per page, and that memory
+/// counts against its budget.
 pub(super) enum PageContent {
-    /// The offset in the scratch file, in pages.
+    /// The offset in the temporary buffer, in pages.
     Scratch(u32),
     /// The index in the store's list of pages in the cache's memory.
     Shared(u32),
@@ -25,10 +27,10 @@ pub(super) struct OverlayStore {
     /// The cache's memory, if the draft may use it.
     pub(super) cache_slots: Weak<PageSlots>,
     pub(super) scratch: SpooledFile,
-    /// The unused slots of `scratch`. `slots` is the number of all its slots.
+    /// The unused slots of `spool`. `slots` is its total number of slots.
     free: Vec<u32>,
     slots: u32,
-    /// The pages in the cache's memory. `free_shared` lists the empty places.
+    /// The pages in the cache's memory. `free_shared` lists the vacant indexes.
     shared: Vec<Option<Arc<CachedPage>>>,
     free_shared: Vec<u32>,
 }
@@ -40,6 +42,7 @@ impl OverlayStore {
         Self { page_bytes, cache_slots, scratch, free, slots: 0, shared, free_shared }
     }
 
+    /// Stores a page, in the cache's memory if `may_share` is set and the cache has space.
     pub(super) fn store(&mut self, bytes: &[u8], may_share: bool) -> io::Result<PageContent> {
         if may_share
             && let Some(slots) = self.cache_slots.upgrade()
@@ -71,7 +74,7 @@ impl OverlayStore {
         }
     }
 
-    /// The page's bytes, if they can be read in place.
+    /// Returns the page's bytes if they can be read without a copy.
     pub(super) fn bytes<'p>(&'p self, content: &'p PageContent) -> Option<&'p [u8]> {
         match content {
             PageContent::Scratch(slot) => {

@@ -1,4 +1,6 @@
-//! Maps SQLite's reads and writes of a database file to whole pages that are kept elsewhere.
+//! Maps SQLite's byte-range reads and writes of a database file to whole pages that are stored
+//! elsewhere. The draft (the leader's copy-on-write overlay) and virtual databases implement the
+//! page operations, and the VFS calls `read_at` and `write_at`.
 
 use std::io;
 use std::ops::Range;
@@ -7,9 +9,10 @@ use std::ops::Range;
 pub(super) const JOURNAL_BYTES: Range<usize> = 18..20;
 const WITHOUT_WAL: [u8; 2] = [1, 1];
 
-/// The pages behind a file that is not on the disk. SQLite sees it without a WAL.
+/// The pages behind a database file that is not on disk. SQLite sees the file as one that does not
+/// use a WAL.
 pub(in crate::db) trait PagedFile: Send {
-    /// The bytes of a page as it is kept. SQLite may be changing to another size.
+    /// The size of a stored page. SQLite may be in the middle of changing to another page size.
     fn page_length(&self) -> usize;
 
     fn length(&self) -> u64;
@@ -23,7 +26,8 @@ pub(in crate::db) trait PagedFile: Send {
 
     fn truncate(&mut self, length: u64);
 
-    /// Returns the page that holds byte `at`, and that page's part of `length` bytes from there.
+    /// Returns the number of the page that holds byte `at`, and the range within that page of the
+    /// next `length` bytes, cut off at the page's end.
     fn locate(&self, at: u64, length: usize) -> io::Result<(u32, Range<usize>)> {
         let size = self.page_length() as u64;
         let number = u32::try_from(at / size + 1).map_err(io::Error::other)?;
@@ -53,7 +57,8 @@ pub(in crate::db) trait PagedFile: Send {
         Ok(count)
     }
 
-    /// Writes to the virtual file. That is one whole page, unless the page size changes.
+    /// Writes to the virtual file. SQLite writes one whole page, unless it is changing the page
+    /// size.
     fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
         while !bytes.is_empty() {
             let (number, part) = self.locate(at, bytes.len())?;

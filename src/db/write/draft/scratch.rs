@@ -1,4 +1,8 @@
-//! A temporary file that stays in memory while small and does not outlive the process.
+//! A temporary file that stays in memory while it is small, spills to disk when it grows, and does
+//! not outlive the process.
+//!
+//! The write path uses it for the draft's pages and rollback journal, for encoded page changes, and
+//! for change data capture events.
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
@@ -14,12 +18,14 @@ const MEMORY_BYTES_MAX: usize = 4 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// Set during [`counting_spills`]: the most bytes by which a file has exceeded the free space.
+    /// Set during [`counting_spills`]: the largest number of bytes by which a file has exceeded the
+    /// free disk space.
     static LACKING: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Runs `work` while large files keep only their length, except for a draft's pages. Reading one
-/// fails. Also returns how many more bytes the disk would have needed for them.
+/// Runs `work` in a measuring mode, in which files that would spill only track their length and
+/// cannot be read. A draft's pages still spill. Returns the result of `work`, and how many more
+/// bytes of disk space those files would have needed.
 pub(crate) fn counting_spills<T>(work: impl FnOnce() -> T) -> (T, u64) {
     LACKING.set(Some(0));
     (work(), LACKING.take().unwrap_or(0))
@@ -27,12 +33,13 @@ pub(crate) fn counting_spills<T>(work: impl FnOnce() -> T) -> (T, u64) {
 
 /// Random-access temporary storage.
 pub(crate) struct SpooledFile {
-    /// The folder for the spill file.
+    /// The directory for the spill file.
     folder: PathBuf,
     memory: Vec<u8>,
     memory_bytes_max: usize,
     file: Option<CheckedFile>,
-    /// Set if it never spills: its length once the data has exceeded the memory, and 0 before.
+    /// `Some` if the file only counts instead of spilling: its length once the data has outgrown
+    /// the memory, and 0 before that.
     counted: Option<u64>,
 }
 
@@ -49,7 +56,8 @@ impl SpooledFile {
         }
     }
 
-    /// A draft holds the pages of two entries under any budget, so a small one gives it two shares.
+    /// Creates the storage for a draft's pages. A draft holds the pages of two entries under any
+    /// memory budget, so it gets a double share of a small budget.
     pub(super) fn for_draft(folder: &Path) -> Self {
         let memory_bytes_max = memory::scaled(2 * MEMORY_BYTES_MAX).min(MEMORY_BYTES_MAX);
         Self { memory_bytes_max, counted: None, ..Self::new(folder) }
@@ -84,7 +92,7 @@ impl SpooledFile {
         file.read_at(into, at)
     }
 
-    /// Lends bytes that are in memory.
+    /// Returns the bytes without a copy, if they are in memory.
     pub(super) fn borrow_at(&self, length: usize, at: u64) -> Option<&[u8]> {
         self.memory.get(usize::try_from(at).ok()?..)?.get(..length)
     }

@@ -1,4 +1,5 @@
-//! Runs random SQL in a draft, several batches ahead, and checks that the database follows.
+//! Runs random SQL in a draft (the leader's copy-on-write overlay) that is several batches ahead,
+//! and checks that applying its changes gives the database the same content.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,6 @@
-//! Keeps the pages that SQLite writes to the draft's file in the overlay.
+//! Implements SQLite's view of the draft (the leader's copy-on-write overlay) as a database file.
+//! Writes go to the overlay, which also remembers each page's previous version. Reads fall through
+//! to the committed database.
 
 use std::io;
 
@@ -37,7 +39,8 @@ impl PagedFile for Draft {
         }
         let is_rewritten = self.written.contains_key(&number);
         match self.versions.get_mut(&number) {
-            // A second copy in the scratch file could take disk space.
+            // Overwrite in place, because a second copy in the temporary buffer could take disk
+            // space.
             Some(OverlayPage { content: PageContent::Scratch(slot), batch }) if is_rewritten => {
                 *batch = self.batch;
                 self.store.overwrite(*slot, bytes)?;
