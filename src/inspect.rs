@@ -1,6 +1,7 @@
-//! `quorlited log DIR`: prints a node's Raft log.
+//! `quorlited log DIR`: prints a node's Raft log for diagnosis, including torn and damaged records.
 //!
-//! It only reads, so it is safe on a running node. Each record is one line of text or JSON:
+//! The command only reads, so it is safe on a running node. Each record is one line of text or JSON
+//! (the first example is wrapped here):
 //!
 //! ```text
 //! 0000000001-00000000000000000001.log 128 entry 3@2 execute 2026-11-21T03:04:05.678Z seed=1f
@@ -20,7 +21,7 @@ use crate::storage::Kind;
 use crate::storage::inspect::{self, Condition, Piece, Record};
 use crate::util::utc;
 
-/// Characters of a request that a line of text shows; JSON shows all of it.
+/// Maximum number of characters of a request in text output. JSON output is not truncated.
 const REQUEST_CHARACTERS_MAX: usize = 200;
 
 /// Exit code for a damaged log, with which the node would refuse to start.
@@ -82,7 +83,7 @@ fn text_of(piece: &Piece) -> String {
     line
 }
 
-/// Describes a record's body as text.
+/// Describes a record's body as text. Returns `None` if there is no printable content.
 fn content_of(record: &Record) -> Option<String> {
     let body = record.body.as_deref()?;
     if record.kind == Kind::Entry(EntryKind::Command) {
@@ -149,7 +150,8 @@ fn json_of(piece: &Piece) -> Value {
     object
 }
 
-/// A request, with the rows that each of its statements changed; null for one that failed.
+/// Converts a request to JSON, with the number of rows that each statement changed. The number is
+/// null for a statement that failed.
 fn request_to_json(asked: &Asked) -> Value {
     let payload = json_or_text(&String::from_utf8_lossy(split_user(&asked.payload).0));
     json!({ "payload": payload, "rows": asked.outcomes })

@@ -1,13 +1,18 @@
-//! Parses statements from the JSON of a request body or a log entry.
+//! Parses statements from the JSON of an HTTP request body or a log entry.
 //!
 //! Every write passes through here, so statements are built while parsing, without a JSON tree. The
-//! input is untrusted. Nesting deeper than a statement's parameters is an immediate error, and
-//! allocations depend only on the bytes received. A change here changes the meaning of old log
-//! entries, so it needs a new version in the entry header.
+//! input is untrusted: nesting deeper than a statement's parameters is an immediate error, and
+//! allocations depend only on the bytes received. Old log entries are parsed here too, so a change
+//! in meaning needs a new version in the entry header.
 //!
-//! ```json
-//! ["INSERT ...", ["INSERT ... VALUES(?, ?)", 1, "x"], ["INSERT ... VALUES(?, :a)", 1, {"a":
-//! null}]]
+//! A statement is either a string of SQL or an array of the SQL and its parameters:
+//!
+//! ```text
+//! [
+//!   "INSERT ...",
+//!   ["INSERT ... VALUES(?, ?)", 1, "x"],
+//!   ["INSERT ... VALUES(?, :a)", 1, {"a": null}]
+//! ]
 //! ```
 
 use std::collections::BTreeMap;
@@ -19,18 +24,19 @@ use serde_json::error::Category;
 use super::parameters::{Parameter, ParameterSeed};
 use super::{Parameters, Statement};
 
-/// Go's type name for a JSON object, which clients expect in error texts.
+/// Go's type name for a JSON object, which rqlite's clients expect in error messages.
 pub(super) const OBJECT: &str = "map[string]interface {}";
-/// Why a body was rejected. `Display` gives the texts that rqlite's clients expect.
+/// Why a request body was rejected. `Display` produces the messages that rqlite's clients expect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
-    /// Not JSON, or a scalar.
+    /// The body is not JSON, or is a scalar.
     #[error("invalid JSON body")]
     InvalidJson,
-    /// The body as a whole is in another encoding.
+    /// The whole body is in an encoding other than UTF-8.
     #[error("the body is not UTF-8: send it in that encoding")]
     NotUtf8,
-    /// An object, or an element is neither a string nor an array that begins with a string.
+    /// The body is an object, or an element is neither a string nor an array that begins with a
+    /// string.
     #[error("invalid request")]
     InvalidRequest,
     /// An empty body or an empty array.
@@ -53,15 +59,15 @@ pub fn parse_statements(body: &[u8]) -> Result<(Vec<Statement>, usize), BadBody>
     parse_statements_up_to(body, usize::MAX)
 }
 
-/// Parses a log entry like the release that wrote it, which ignored all parameters after an object
-/// of named ones.
+/// Parses a log entry in the same way as the release that wrote it. That release ignored all
+/// parameters after an object of named parameters.
 pub(super) fn parse_entry(payload: &[u8]) -> Result<Vec<Statement>, BadBody> {
     parse(payload, ParseOptions { statements_max: usize::MAX, ends_with_names: true })
         .map(|(statements, _)| statements)
 }
 
-/// Like `parse_statements`, but fails as soon as there are more than `statements_max`. A short
-/// statement needs many times its length in memory.
+/// Like `parse_statements`, but fails as soon as there are more than `statements_max` statements.
+/// The limit exists because a short statement needs many times its length in memory.
 pub fn parse_statements_up_to(
     body: &[u8],
     statements_max: usize,
@@ -69,7 +75,6 @@ pub fn parse_statements_up_to(
     parse(body, ParseOptions { statements_max, ends_with_names: false })
 }
 
-/// Parser options.
 #[derive(Clone, Copy)]
 struct ParseOptions {
     statements_max: usize,
@@ -125,7 +130,7 @@ fn number_at(body: &[u8], line: usize, column: usize) -> String {
     String::from_utf8_lossy(&body[start..end]).into_owned()
 }
 
-/// Gives the next value to a visitor, whatever its type.
+/// Adapts a visitor into a `DeserializeSeed` that accepts a JSON value of any type.
 pub(super) struct Any<V>(pub(super) V);
 
 impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
@@ -136,9 +141,10 @@ impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
     }
 }
 
-/// The statements that are not empty, and the number of all.
+/// The non-empty statements, and the number of statements including the empty ones.
 type Request = (Vec<Statement>, usize);
 
+/// Parses the outer array of statements.
 struct RequestSeed<'s> {
     failure: &'s mut ParseFailure,
     options: ParseOptions,
@@ -174,6 +180,7 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
     }
 }
 
+/// Parses one statement with its parameters.
 struct StatementSeed<'s> {
     failure: &'s mut ParseFailure,
     ends_with_names: bool,
@@ -226,7 +233,8 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
     }
 }
 
-/// The error to report if the value at the current position is rejected.
+/// The error to report if the value at the current position is rejected. The visitors record it
+/// separately, because a serde error can carry only a message.
 pub(super) enum ParseFailure {
     /// The body is not an array.
     Body,

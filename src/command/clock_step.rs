@@ -1,7 +1,7 @@
-//! The entry that records a step of the leader's clock.
+//! Encodes and recognises the log entry that records a step (a sudden jump) of the leader's clock.
 //!
-//! It is a read, which every release passes over. Its payload is an object, and that of a client's
-//! read is an array.
+//! The entry has the kind "read", so that every release applies it as a no-op. Its payload is a
+//! JSON object, which distinguishes it from a client's read, whose payload is an array.
 
 use serde_json::json;
 
@@ -12,7 +12,7 @@ pub(crate) fn payload(step: &ClockStep) -> Vec<u8> {
     json!(step).to_string().into_bytes()
 }
 
-/// The step that the entry with this body records, if any.
+/// Returns the clock step that the encoded entry `body` records, if any.
 pub(crate) fn in_entry(body: &[u8]) -> Option<ClockStep> {
     let outline = Command::outline(body).ok()?;
     let is_step = outline.kind == "read" && outline.payload.starts_with(b"{");

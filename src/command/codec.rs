@@ -1,7 +1,12 @@
-//! Encodes commands as log entries and decodes them.
+//! Encodes commands as Raft log entries and decodes them.
 //!
-//! The parent module documents the layout. Old logs must stay readable, so a new field needs a
-//! header byte that was zero, or a new version. This code must never generate a stamp itself.
+//! An entry is a 32-byte header and a payload; the parent module documents the layout. Besides the
+//! full decoder, there are accessors that read a single fact from an encoded entry without parsing
+//! its statements.
+//!
+//! Old logs must stay readable, so a new field needs either a header byte that was zero or a new
+//! version. This code must never generate a `Stamp` (time, random seed and size limit) itself,
+//! because only the leader may choose one.
 
 use serde_json::json;
 
@@ -11,11 +16,11 @@ use super::sender::WriteSender;
 use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
 use crate::settings::StateChange;
 
-/// Bytes before the payload.
+/// Length of the header that precedes the payload, in bytes.
 pub const HEAD_LENGTH: usize = 32;
 /// The version of the layout. Decoding rejects any other.
 const VERSION: u8 = 1;
-/// Flags of batches, and of loads.
+/// Header flags. The first two apply to batches, and the third to loads.
 const FLAG_TRANSACTION: u8 = 1;
 const FLAG_QUALIFY_COLUMNS: u8 = 2;
 const FLAG_ONLY_IF_EMPTY: u8 = 4;
@@ -36,7 +41,7 @@ const KIND_STATE: u8 = 9;
 pub struct Outline<'a> {
     /// `execute`, `request`, `load`, `script`, `read`, `begin` or `state`.
     pub kind: &'static str,
-    /// When it was proposed, and its seed.
+    /// When the entry was proposed, and its random seed.
     pub stamp: Stamp,
     /// Whether the entry has the transaction flag.
     pub transaction: bool,
@@ -44,8 +49,8 @@ pub struct Outline<'a> {
     pub payload: &'a [u8],
 }
 
-/// Why an entry cannot be decoded. Its log checksum was valid, so the cause is another version or
-/// undetected corruption. The node must not skip the entry.
+/// Why an entry cannot be decoded. The entry's checksum in the log was valid, so the cause is a
+/// different version of the program or undetected corruption. The node must not skip the entry.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
     /// The entry is shorter than a header.
@@ -57,10 +62,10 @@ pub enum BadEntry {
     /// A kind this program does not know.
     #[error("entry of unknown kind {0}")]
     Kind(u8),
-    /// Statements that cannot be read.
+    /// The statements cannot be parsed.
     #[error("entry with unreadable statements")]
     Statements(#[source] BadBody),
-    /// A load that does not name its body.
+    /// A load or script entry has no valid SHA-256 for its detached body.
     #[error("entry that loads a body without naming it")]
     Digest,
     /// The payload of a page entry is truncated.
@@ -71,7 +76,7 @@ pub enum BadEntry {
 impl Command {
     /// Encodes the entry. For a batch, `payload` is the JSON array as received (see
     /// [`super::parse_statements`]). For a read it is only informational. For a load it is the
-    /// text of its origin. Other kinds ignore it.
+    /// origin: text that describes the ancestors of the loaded file. Other kinds ignore it.
     ///
     /// # Panics
     /// For pages, which are encoded by [`super::PagesEntry`].
@@ -104,7 +109,8 @@ impl Command {
         }
     }
 
-    /// The command and the entry for a change of the cluster state.
+    /// Returns the command and the encoded entry for a change of the cluster state (users, backup
+    /// targets, settings and locks). The command is a read, because the database does not change.
     pub(crate) fn of_state_change(change: &StateChange) -> (Self, Vec<u8>) {
         let stamp = Stamp::default();
         (
@@ -123,7 +129,8 @@ impl Command {
         split(bytes).is_ok_and(|(head, _)| head[1] == KIND_STATE)
     }
 
-    /// For a change of the cluster state, the empty read that stands for it outside the cluster.
+    /// If the entry changes the cluster state, returns the empty read that replaces it outside the
+    /// cluster, because the state contains secrets. Returns `None` for other entries.
     pub(crate) fn redacted(bytes: &[u8]) -> Option<Vec<u8>> {
         let (head, _) = split(bytes).ok()?;
         (head[1] == KIND_STATE).then(|| Self { stamp: stamp(head), work: Work::Read }.encode(b"[]"))
@@ -156,7 +163,7 @@ impl Command {
         Ok(Outline { kind, stamp: stamp(head), transaction, payload: pages::split_user(payload).0 })
     }
 
-    /// Whether an entry records if its request asked for a transaction. A page entry does not.
+    /// Whether the entry records if its request was a transaction. Page entries do not.
     pub fn records_transaction(bytes: &[u8]) -> bool {
         split(bytes).is_ok_and(|(head, _)| !matches!(head[1], KIND_PAGES | KIND_PAGES_IN_BODY))
     }
@@ -174,12 +181,13 @@ impl Command {
         }
     }
 
-    /// What the sender of a load has said of the file's ancestors. Empty if nothing.
+    /// Returns the ancestors of a loaded file, as stated by the sender of the load. Empty if the
+    /// sender stated none.
     pub(crate) fn origin(bytes: &[u8]) -> String {
         load_fields(bytes)["origin"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Who has sent a load. Releases up to 0.6.0 did not record that.
+    /// Returns the sender of a load. Releases up to 0.6.0 did not record it.
     pub(crate) fn load_sender(bytes: &[u8]) -> WriteSender {
         let fields = load_fields(bytes);
         let text = |key: &str| fields[key].as_str().map(str::to_owned);
@@ -198,12 +206,12 @@ impl Command {
         bytes.extend(fields.to_string().into_bytes());
     }
 
-    /// Whether the requests of a page entry have records.
+    /// Whether each request of a page entry has a `RequestRecord` with its statements' outcomes.
     pub(crate) fn has_records(bytes: &[u8]) -> bool {
         split(bytes).is_ok_and(|(head, _)| head[2] & FLAG_RECORDS != 0)
     }
 
-    /// States in an encoded page entry that its requests have records.
+    /// Sets the flag that `has_records` reads, in an encoded page entry.
     pub(crate) fn set_has_records(bytes: &mut [u8]) {
         bytes[2] |= FLAG_RECORDS;
     }
@@ -257,6 +265,7 @@ pub(super) fn head(kind: u8, flags: u8, stamp: Stamp, instructions_max: u64) -> 
     bytes
 }
 
+/// Parses the JSON payload of a load entry. Returns `Null` if it is invalid.
 fn load_fields(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes.get(HEAD_LENGTH..).unwrap_or_default()).unwrap_or_default()
 }

@@ -1,14 +1,18 @@
-//! Splits the change events of an entry into the groups that a CDC endpoint receives.
+//! Splits the change data capture (CDC) events of one log entry into the JSON groups that the
+//! endpoint receives.
+//!
+//! Most entries produce one group. A large entry produces several, which carry the fields `part`
+//! and `more`.
 
 use std::io::{self, BufRead};
 
 use serde_json::json;
 
-/// A group ends after this many bytes. Nodes tell each other how many groups of an entry are
-/// delivered, so all versions must split alike.
+/// A group ends once it reaches this many bytes. Nodes report delivery progress to each other as a
+/// number of groups, so all releases must split at the same positions.
 const GROUP_BYTES: usize = 256 << 10;
 
-/// Reads events, one a line, and passes on the number and the JSON of each group.
+/// Reads one event per line, and calls `emit` with the part number and the JSON of each group.
 pub fn split(
     (index, unix_milliseconds): (u64, i64),
     lines: &mut dyn BufRead,
@@ -34,7 +38,7 @@ pub fn split(
     Ok(())
 }
 
-/// Builds the group that tells the endpoint about missing events.
+/// Builds the group that informs the endpoint that the events of an entry are missing.
 pub fn notice((index, unix_milliseconds): (u64, i64), why: &str) -> String {
     let event = json!({ "op": "UNKNOWN", "error": why });
     json!({ "index": index, "commit_timestamp": unix_milliseconds, "events": [event] }).to_string()

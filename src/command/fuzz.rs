@@ -1,9 +1,10 @@
-//! Fuzz target for log entries.
+//! Fuzz target for log entries: the decoders must agree with each other, and a decoded command must
+//! survive being encoded again.
 
 use super::body::parse_entry;
 use super::{Changes, Command, Pages, Work, restamp};
 
-/// Bytes of an entry before its payload.
+/// Length of an entry's header.
 const HEAD_BYTES: usize = 32;
 
 pub(crate) fn entry(data: &[u8]) {
@@ -19,7 +20,7 @@ pub(crate) fn entry(data: &[u8]) {
     };
     assert_eq!(body, Ok(named), "the body that is named");
     if matches!(command.work, Work::Pages(_)) {
-        // The recorded requests are only informational, so a decoding error is harmless.
+        // The pages can be applied without the recorded requests, so a decoding error is tolerated.
         drop(Command::requests(data));
         return;
     }

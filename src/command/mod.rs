@@ -1,8 +1,15 @@
-//! The commands in log entries: their parsed form and their encoding.
+//! The commands in Raft log entries: their parsed form and their binary encoding.
+//!
+//! Raft treats an entry as opaque bytes, and this module gives them their meaning. The leader
+//! encodes a `Command`, and nodes, restores and `history` decode it. Most entries hold the pages
+//! that a transaction changed on the leader. Data that is too large for an entry goes into a
+//! *detached body*: a file in `bodies/` that the entry refers to by SHA-256.
+//!
+//! This module must never read a clock or draw a random number. The leader fills in the `Stamp`
+//! (time, random seed and size limit), and other nodes only read it.
 //!
 //! An entry is a 32-byte header and a payload. Requests are kept as JSON, so that a person can read
-//! the log. This module must never read a clock or draw a random number: the leader fills in the
-//! stamp, and other nodes only read it.
+//! the log.
 //!
 //! | offset | size | field                                                          |
 //! |--------|------|----------------------------------------------------------------|
@@ -16,10 +23,12 @@
 //! | 24     | 8    | instruction limit per statement; 0 means the default           |
 //! | 32     | -    | payload, JSON (all integers above are little-endian)           |
 //!
-//! Kinds 1 and 2 carry the array of statements as the client sent it. Kinds 3 and 4 carry
-//! `{"sha256":"..."}`, and kind 3 may add `origin`, `user` and `sender`. Kind 5 carries an array of SQL texts, for
-//! information only, or a `clock_step`. Kind 9 carries a `StateChange`, and is a read as far as the
-//! data goes.
+//! * Kinds 1 and 2 carry the array of statements as the client sent it.
+//! * Kinds 3 (an uploaded database file) and 4 (uploaded SQL text) carry `{"sha256":"..."}`. Kind 3
+//!   may add `origin`, `user` and `sender`.
+//! * Kind 5 carries an array of SQL texts, for information only, or a `clock_step`.
+//! * Kind 9 carries a `StateChange`, which changes users, backup targets, settings or locks. Like a
+//!   read, it leaves the database unchanged.
 
 mod body;
 pub(crate) mod clock_step;
@@ -48,7 +57,7 @@ pub enum Value {
     Integer(i64),
     /// A double; may be infinite, never NaN (SQLite stores NaN as NULL).
     Real(f64),
-    /// Text. SQLite does not check UTF-8: invalid bytes were replaced by U+FFFD.
+    /// Text. SQLite does not validate UTF-8, so invalid bytes have been replaced by U+FFFD.
     Text(String),
     /// Bytes.
     Blob(Vec<u8>),
@@ -57,9 +66,9 @@ pub enum Value {
 /// The values to bind to a statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Parameters {
-    /// The first value goes to `?1`; values left over are ignored.
+    /// The first value binds to `?1`. Surplus values are ignored.
     Positional(Vec<Value>),
-    /// Names without their prefix: `n` goes to `:n`, `@n` and `$n`.
+    /// Names without their prefix: `n` binds to `:n`, `@n` and `$n`.
     Named(Vec<(String, Value)>),
     /// Named and positional values. The positional ones fill the remaining parameters in order.
     /// Release 0.1.0 cannot parse this form: see [`Statement::is_for_first_releases`].
@@ -86,8 +95,8 @@ impl Statement {
         Self { sql: sql.into(), parameters: Parameters::Positional(Vec::new()) }
     }
 
-    /// Whether release 0.1.0 parses its JSON the same way. While such a node is a member, the
-    /// cluster replicates SQL instead of pages.
+    /// Whether release 0.1.0 parses this statement's JSON the same way. That matters while such a
+    /// node is a member, because the cluster then replicates SQL instead of pages.
     pub fn is_for_first_releases(&self) -> bool {
         !matches!(self.parameters, Parameters::Mixed { .. })
     }
@@ -101,8 +110,8 @@ pub struct Stamp {
     /// Seed of `random()` and `randomblob()`.
     pub seed: u64,
     /// Maximum database size after the entry, in blocks of [`BLOCK_BYTES`]; 0 means no limit. The
-    /// leader estimates it from its disk space. A runaway statement then fails instead of filling
-    /// the disk. In an entry that holds SQL, it fails alike on all nodes.
+    /// leader estimates the limit from its disk space, so that a runaway statement fails instead of
+    /// filling the disk. If the entry holds SQL, the statement fails in the same way on all nodes.
     pub database_blocks_max: u64,
 }
 
@@ -112,7 +121,7 @@ pub const BLOCK_BYTES: u64 = 64 << 10;
 /// The largest value of [`Stamp::database_blocks_max`]: five bytes in an entry.
 pub const BLOCKS_MAX: u64 = (1 << 40) - 1;
 
-/// A request that changes data, or that must be ordered with those that do.
+/// A request that changes data, or that must be ordered with such requests.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     /// The statements, in execution order.
@@ -123,7 +132,7 @@ pub struct Batch {
     pub returns_rows: bool,
     /// Whether columns are named `table.column`.
     pub qualify_columns: bool,
-    /// Virtual-machine instructions one statement may take; 0 means the default.
+    /// Maximum number of SQLite virtual-machine instructions per statement; 0 means the default.
     pub instructions_max: u64,
 }
 
@@ -146,7 +155,8 @@ pub enum Work {
     },
     /// A no-op. A strong read waits until it is applied, then reads.
     Read,
-    /// Switch to replicating changed pages. All nodes must have identical pages at this point.
+    /// Switch from replicating SQL to replicating changed pages. All nodes must have identical
+    /// pages at this point.
     Begin {
         /// Expected index of the last entry that changed data. On a mismatch, this is a no-op.
         changed: u64,
@@ -162,6 +172,6 @@ pub enum Work {
 pub struct Command {
     /// Filled in by the leader when it proposes.
     pub stamp: Stamp,
-    /// What to do.
+    /// The operation to apply.
     pub work: Work,
 }

@@ -1,7 +1,17 @@
-//! Entries that hold changed pages, with the requests that changed them.
+//! Encodes and decodes page entries: log entries that hold changed database pages, together with
+//! the requests that changed them.
 //!
-//! They use the common header with more flags: 8, foreign keys are enforced afterwards; 16, a
-//! request returns rows; 32, a page has changed; 64, the requests have records (see `record`). All integers in the payload are little-endian:
+//! Nodes apply only the pages. The requests are recorded for `history` and `revert`. Changes that
+//! are too large for an entry go into a detached body, a file that the entry refers to by SHA-256.
+//!
+//! Page entries use the common header (see the parent module) with additional flags:
+//!
+//! * 8: foreign keys are enforced after this entry.
+//! * 16: at least one request returns rows.
+//! * 32: at least one page has changed.
+//! * 64: the requests have records of their statements' outcomes (see `record`).
+//!
+//! All integers in the payload are little-endian:
 //!
 //! | kind | payload |
 //! |---|---|
@@ -13,36 +23,37 @@
 //! statements run (4), and for each statement the rows changed, or -1 if it failed (8).
 //!
 //! With change data capture, the changes end with the events, one line of JSON each. The header's
-//! field at offset 24 then holds their length plus one. Applying the pages does not read them.
+//! field at offset 24 then holds their length plus one. Applying the pages does not read the
+//! events.
 
 use super::codec::{BadEntry, HEAD_LENGTH, KIND_BEGIN, KIND_PAGES, KIND_PAGES_IN_BODY, head};
 use super::sender::split_sender;
 use super::{Stamp, Work};
 use crate::util::hex;
 
-/// Enforces foreign keys from here on.
+/// Foreign keys are enforced after this entry.
 pub(super) const FLAG_FOREIGN_KEYS: u8 = 8;
-/// Some request returns rows.
+/// At least one request returns rows.
 pub(super) const FLAG_RETURNS_ROWS: u8 = 16;
-/// A page has changed.
+/// At least one page has changed.
 const FLAG_CHANGES: u8 = 32;
 /// The writer has recorded the outcome of each statement.
 pub(super) const FLAG_RECORDS: u8 = 64;
 
-/// Requests are truncated to this length. Applying an entry needs only its pages. A revert treats
-/// the missing part as unknown.
+/// Requests are truncated to this length, which is safe because applying an entry needs only its
+/// pages. A revert treats the missing part as unknown.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// Stands between the JSON of a truncated request and the summary of its statements. JSON holds no
-/// such byte.
+/// Separates the JSON of a truncated request from the summary of its statements. Valid JSON never
+/// contains this byte.
 pub(crate) const SUMMARY_MARK: u8 = 1;
 
-/// Where the changes of an entry are.
+/// Where the changed pages of an entry are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changes {
     /// In this byte range of the entry.
     Here(std::ops::Range<usize>),
-    /// In the body with this SHA-256.
+    /// In the detached body with this SHA-256.
     InBody(String),
 }
 
@@ -51,20 +62,21 @@ pub enum Changes {
 pub struct Pages {
     /// The checksum that the database must have beforehand.
     pub from: u64,
-    /// The checksum that it has afterwards.
+    /// The checksum that the database has afterwards.
     pub to: u64,
-    /// Whether foreign keys are enforced from here on.
+    /// Whether foreign keys are enforced after this entry.
     pub foreign_keys: bool,
-    /// Whether a page has changed.
+    /// Whether at least one page has changed.
     pub has_changes: bool,
-    /// Bytes of events at the end of the changes; `None` if the leader captured none.
+    /// Length of the CDC events at the end of the changes; `None` if the leader captured none.
     pub event_bytes: Option<u64>,
     /// The location of the changed pages.
     pub changes: Changes,
 }
 
 impl Pages {
-    /// The parts of its entry's `body` that make the same entry with empty changes.
+    /// Given the encoded entry `body`, returns three slices whose concatenation is the same entry
+    /// with its inline changes removed.
     pub(crate) fn without_changes<'b>(&self, body: &'b [u8]) -> [&'b [u8]; 3] {
         const EMPTY: &[u8] = &0_u32.to_le_bytes();
         match &self.changes {
@@ -76,30 +88,31 @@ impl Pages {
     }
 }
 
-/// A request and its results.
+/// A request as recorded in a page entry, with its results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
     /// The request's JSON, possibly truncated, and its sender: see [`split_user`].
     pub payload: Vec<u8>,
-    /// Rows that each statement changed; `None` for one that failed.
+    /// The number of rows that each statement changed; `None` for a statement that failed.
     pub outcomes: Vec<Option<u64>>,
 }
 
 impl Asked {
-    /// The most that an entry records of a request's JSON.
+    /// Maximum number of bytes of a request's JSON that an entry records.
     pub(crate) const JSON_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
     /// The recorded part of a request holds no more statements than this.
     pub(crate) const OUTCOMES_MAX: usize = REQUEST_BYTES_MAX / 4;
 
-    /// The part of a payload that an entry records, with the `summary` of one that is too long.
+    /// Returns the part of `payload` that an entry records. JSON that is too long is truncated and
+    /// followed by the result of `summary`. The sender is always kept.
     pub(crate) fn recorded(payload: &[u8], summary: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
         let (json, user) = payload.split_at(split_user(payload).0.len());
         let summary = if json.len() > REQUEST_BYTES_MAX { summary() } else { Vec::new() };
         [&json[..json.len().min(REQUEST_BYTES_MAX)], &summary, user].concat()
     }
 
-    /// About the bytes that a request takes in an entry.
+    /// Estimates the bytes that a request occupies in an entry.
     pub(crate) fn bytes(payload_bytes: usize, statements: usize) -> usize {
         payload_bytes.min(REQUEST_BYTES_MAX) + size_of::<u64>() * statements.min(Self::OUTCOMES_MAX)
     }
@@ -107,21 +120,21 @@ impl Asked {
 
 /// The input for encoding a page entry.
 pub struct PagesEntry<'a> {
-    /// When it was run.
+    /// The time, random seed and size limit with which the requests ran.
     pub stamp: Stamp,
-    /// The checksums before and after it.
+    /// The checksums of the database before and after the entry.
     pub checksums: (u64, u64),
-    /// Whether foreign keys are enforced from here on.
+    /// Whether foreign keys are enforced after this entry.
     pub foreign_keys: bool,
     /// Whether one of the requests returns rows.
     pub returns_rows: bool,
-    /// Whether a page has changed.
+    /// Whether at least one page has changed.
     pub has_changes: bool,
-    /// Bytes of events at the end of the changes; `None` if the leader captured none.
+    /// Length of the CDC events at the end of the changes; `None` if the leader captured none.
     pub event_bytes: Option<u64>,
     /// `Ok` with the changes, or `Err` with the SHA-256 of the body that holds them.
     pub changes: Result<&'a [u8], &'a str>,
-    /// The requests.
+    /// The requests that produced the changes.
     pub requests: &'a [Asked],
 }
 
@@ -162,8 +175,8 @@ impl PagesEntry<'_> {
     }
 }
 
-/// Appends the sender's name to a request's JSON, behind a zero byte. JSON holds no such byte, and
-/// every release ignores what follows the array.
+/// Appends a zero byte and the user's name to a request's JSON. Valid JSON never contains that
+/// byte, and every release ignores what follows the array.
 pub fn with_user(json: &[u8], user: &[u8]) -> Vec<u8> {
     [json, &[0], user].concat()
 }
@@ -174,7 +187,7 @@ pub fn split_user(payload: &[u8]) -> (&[u8], Option<&[u8]>) {
     (request, name)
 }
 
-/// Splits a recorded request into its JSON and all that follows: its summary and its sender.
+/// Splits a recorded request into its JSON and the remainder, which holds its summary and sender.
 pub(crate) fn split_json(payload: &[u8]) -> (&[u8], &[u8]) {
     payload.split_at(memchr::memchr2(0, SUMMARY_MARK, payload).unwrap_or(payload.len()))
 }
@@ -228,7 +241,7 @@ fn take_u64(rest: &mut &[u8]) -> Result<u64, BadEntry> {
     take(rest).map(u64::from_le_bytes)
 }
 
-/// Takes a length, and as many bytes.
+/// Consumes a 4-byte length and that many bytes, and returns the bytes.
 pub(super) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BadEntry> {
     let length = u32::from_le_bytes(take(rest)?) as usize;
     rest.split_off(..length).ok_or(BadEntry::Pages)

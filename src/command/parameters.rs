@@ -22,7 +22,7 @@ use super::Value;
 use super::body::{Any, OBJECT, ParseFailure, refuse};
 use crate::util::hex;
 
-/// Go's type name for a JSON array.
+/// Go's type name for a JSON array, which rqlite's clients expect in error messages.
 const ARRAY: &str = "[]interface {}";
 
 pub(super) enum Parameter {
@@ -30,9 +30,10 @@ pub(super) enum Parameter {
     Names(Vec<(String, Value)>),
 }
 
-/// Reads a parameter, or a whole object of named ones.
+/// Parses one parameter, or a whole object of named parameters.
 pub(super) struct ParameterSeed<'s> {
     pub(super) failure: &'s mut ParseFailure,
+    /// False inside an object of named parameters, because objects cannot be nested.
     pub(super) allows_names: bool,
 }
 
@@ -94,7 +95,7 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
     }
 }
 
-/// Reads an element of an array that stands for a blob.
+/// Parses one element of an array that represents a blob.
 struct ByteSeed<'s> {
     failure: &'s mut ParseFailure,
 }
@@ -139,7 +140,8 @@ impl<'de> Visitor<'de> for ByteSeed<'_> {
     }
 }
 
-/// The bytes of text that looks like a blob literal, with an even number of hex digits.
+/// Decodes a blob literal such as `x'C0FFEE'`. Returns `None` for any other text, including a
+/// literal with an odd number of hex digits.
 pub(crate) fn hex_literal(text: &str) -> Option<Vec<u8>> {
     let quoted = text.trim().strip_prefix(['x', 'X'])?;
     hex::decode(quoted.strip_prefix('\'')?.strip_suffix('\'')?)

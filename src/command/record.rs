@@ -1,20 +1,21 @@
-//! The writer's record of what became of each statement of a request.
+//! Records the outcome of each statement of a request in the request's log entry.
 //!
 //! SQL text cannot show whether a statement matched a row, fired a trigger or was rolled back. The
-//! writer knows that, so it stores it with the request, and `history` and `revert` read it back.
+//! leader's writer thread knows these facts, so it stores them with the request, and the commands
+//! `history` and `revert` read them back.
 //!
-//! A request is a list of *texts*, and each text may hold several statements. Nearly every text is
-//! one statement that changed rows or controls the transaction. The record lists only the other
-//! texts, so an ordinary write needs no bytes for it. A flag in the entry's header distinguishes
-//! such a write from one of an older release, which has no record.
+//! A request is a list of *texts* (SQL strings), and each text may hold several statements. Nearly
+//! every text is *ordinary*: a single statement that changed rows or controls the transaction. The
+//! record lists only the other texts, so it adds no bytes to an ordinary write. A flag in the
+//! entry's header distinguishes such a write from a write by an older release, which has no record.
 //!
-//! The encoding is text, because it shares a field with the sender (see [`super::sender`]). In
-//! `v1q 0:u 2:c3,r !3`:
+//! The record is encoded as text, because it shares a field with the sender (see
+//! [`super::sender`]). For example, `v1q 0:u 2:c3,r !3` means:
 //!
 //! | part | meaning |
 //! |---|---|
 //! | `v1` | the version |
-//! | `q` | the origin: `r` request, `q` queue, `s` script, `S` script of which the entry has a part |
+//! | `q` | the origin: `r` request, `q` queue, `s` script, `S` script that the entry truncates |
 //! | `0:u` | text 0 is one statement, which matched no row |
 //! | `2:c3,r` | text 2 is two statements: one changed 3 rows, and one only read |
 //! | `!3` | the texts from position 3 on failed or were rolled back |
@@ -24,13 +25,13 @@ use std::fmt::{self, Write as _};
 
 use serde::{Deserialize, Serialize};
 
-/// Begins a record of any version.
+/// The first character of a record of any version.
 pub(super) const PREFIX: char = 'v';
 
 /// A reader treats a record of any other version as missing.
 const VERSION: &str = "v1";
 
-/// The way in which a request reached the writer.
+/// How a request reached the writer thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum WriteOrigin {
@@ -46,27 +47,29 @@ pub(crate) enum WriteOrigin {
     Request,
 }
 
-/// What became of one statement.
+/// The effect of one statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StatementOutcome {
-    /// It wrote rows or definitions, itself or through a trigger, and was committed.
+    /// The statement wrote rows or schema, directly or through a trigger, and was committed.
     Changed,
-    /// It is a committed INSERT, UPDATE or DELETE that wrote no row.
+    /// A committed INSERT, UPDATE or DELETE that wrote no row.
     Unmatched,
-    /// It changed pages, but no row and no definition, as VACUUM does.
+    /// The statement changed pages but neither rows nor schema, as VACUUM does.
     Maintenance,
-    /// It only read, set an option or controlled the transaction.
+    /// The statement only read, set an option or controlled the transaction.
     Read,
     RolledBack,
-    /// It failed and SQLite undid it, or it never ran.
+    /// The statement failed and SQLite undid it, or it never ran.
     Failed,
-    /// It failed, and a FAIL clause such as `RAISE(FAIL)` may have kept the work of its triggers.
-    /// SQLite does not report that. In an entry that has changed pages, it is read as `Unknown`.
+    /// The statement failed, but a FAIL clause such as `RAISE(FAIL)` may have kept the work of its
+    /// triggers. SQLite does not report whether it did. In an entry that has changed pages, readers
+    /// treat this as `Unknown`.
     Aborted,
-    /// It failed and kept the rows that it had written, as `UPDATE OR FAIL` does.
+    /// The statement failed and kept the rows that it had written, as `UPDATE OR FAIL` does.
     PartlyFailed,
-    /// It may have changed data. Neither the record nor the SQL text says more.
+    /// The statement may have changed data, but neither the record nor the SQL text shows whether
+    /// it did.
     #[serde(other)]
     Unknown,
 }
@@ -82,7 +85,7 @@ const OUTCOME_LETTERS: [(StatementOutcome, char); 8] = [
     (StatementOutcome::PartlyFailed, 'p'),
 ];
 
-/// The letter of each origin, and whether the entry has only the beginning of the script.
+/// The letter for each pair of an origin and whether the entry truncates the script.
 const ORIGIN_LETTERS: [((WriteOrigin, bool), char); 4] = [
     ((WriteOrigin::Request, false), 'r'),
     ((WriteOrigin::Queue, false), 'q'),
@@ -95,13 +98,14 @@ impl StatementOutcome {
         matches!(self, Self::Changed | Self::PartlyFailed | Self::Unknown)
     }
 
-    /// Whether it is a write that was, or may have been, committed. One that matched no row counts,
-    /// because it might have matched rows without an earlier mistake.
+    /// Whether the statement is a write that was, or may have been, committed. A write that matched
+    /// no row counts too, because it might have matched rows without the earlier mistake that is
+    /// being reverted.
     pub(crate) fn is_write(self) -> bool {
         self.may_have_changed() || self == Self::Unmatched
     }
 
-    /// Whether it failed without keeping rows, or was rolled back.
+    /// Whether the statement failed without keeping rows, or was rolled back.
     pub(crate) fn is_undone(self) -> bool {
         matches!(self, Self::RolledBack | Self::Failed | Self::Aborted)
     }
@@ -110,8 +114,8 @@ impl StatementOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatementRecord {
     pub(crate) outcome: StatementOutcome,
-    /// The rows that an INSERT, UPDATE or DELETE counted. The only statement of a text has none
-    /// here, because the entry holds the count of each text anyway.
+    /// The row count of an INSERT, UPDATE or DELETE. `None` for the only statement of a text,
+    /// because the entry already holds the count of each text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rows: Option<u32>,
 }
@@ -129,6 +133,7 @@ pub(crate) struct RequestRecord {
 }
 
 impl RequestRecord {
+    /// Returns `None` if the record is malformed or of another version.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_prefix(VERSION)?.split(' ');
         let (origin, is_script_cut) = value_for(&ORIGIN_LETTERS, parts.next()?.parse().ok()?)?;
@@ -157,7 +162,7 @@ fn value_for<T: Copy>(table: &[(T, char)], letter: char) -> Option<T> {
     table.iter().find(|(_, own)| *own == letter).map(|(value, _)| *value)
 }
 
-/// A value without a letter gets one that makes the record unreadable.
+/// Returns `?` for a value without a letter, which makes the whole record unparsable.
 fn letter_for<T: PartialEq>(table: &[(T, char)], value: &T) -> char {
     table.iter().find(|(own, _)| own == value).map_or('?', |(_, letter)| *letter)
 }

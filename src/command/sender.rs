@@ -1,16 +1,22 @@
-//! Who has sent a write: the name of a user, and the mark of a client command.
+//! Records who sent a write: the user's name, and the *caller id* of the client command.
 //!
-//! A mark identifies the caller and the command, for `revert last`. The client states its own mark,
-//! so a mark must never grant a permission. It has three parts, as in `9f2c41d07a.1a04.c07.+400`:
+//! `revert last` must find the last write of whoever invokes it, even if several terminals and
+//! scripts share a user. The client therefore sends a caller id in an HTTP header, and the leader
+//! stores it in the log entry. Because the client chooses its own id, a caller id must never grant
+//! a permission. It has three parts, as in `9f2c41d07a.1a04.c07.+400`:
 //!
-//! * The caller: a hash of `QUORLITE_CALLER` if that is set, and otherwise of the session, such as a
-//!   terminal or one run of a cron job.
-//! * Without that variable, the processes from the session down to the client. They tell a script's
-//!   own commands from its background jobs, which scripts written for 0.6.0 rely on.
-//! * Behind `+`, the id of the command. Release 0.6.0 reads it as one more process.
+//! * The caller: a hash of `QUORLITE_CALLER` if that variable is set, and otherwise of the Unix
+//!   session, such as a terminal or one run of a cron job.
+//! * Without that variable, the chain of processes from the session down to the client. The chain
+//!   distinguishes a script's own commands from its background jobs, which scripts written for
+//!   0.6.0 rely on.
+//! * After `+`, the id of the command. Release 0.6.0 parses it as one more process.
 //!
-//! In an entry, these follow the JSON of the request: `\x01@MARKS#BATON#RECEIPT#RECORD\0USER`. Each
-//! part is optional, and older releases ignore the parts that they do not know.
+//! In an entry, the request's JSON is followed by the trailer
+//! `\x01@CALLER_IDS#BATON#RECEIPT#RECORD\0USER`. The baton identifies a request that continues a
+//! transaction, the receipt serves a client whose response may get lost, and the record holds the
+//! statements' outcomes (see `command::record`). Each part is optional, and older releases ignore
+//! the parts that they do not know.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -18,38 +24,41 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use super::pages::{SUMMARY_MARK, with_user};
 use super::record;
 
-/// Holds a mark. A batch of the queue has one for each request, with commas between them.
+/// Carries a caller id. A batch of the write queue has one id per request, separated by commas.
 pub(crate) const SENDER_HEADER: &str = "X-QUORLITE-SENDER";
 
-/// Holds the marks of the jobs that run beside `revert last`, with commas between them.
+/// Carries the comma-separated caller ids of the jobs that run concurrently with `revert last`.
 pub(crate) const JOBS_HEADER: &str = "X-QUORLITE-JOBS";
 
-/// Keeps that header within the 8 KiB that proxies allow.
+/// Keeps `JOBS_HEADER` within the 8 KiB that proxies allow.
 pub(crate) const JOBS_MAX: usize = 32;
 
-/// Enough for a hundred queued requests, and far below the limit of a request's head.
+/// Enough for a hundred queued requests, and far below the size limit of a request's headers.
 pub(crate) const MARKS_BYTES_MAX: usize = 2048;
 
-/// Older releases take what follows for a summary that they cannot read, and ignore it.
+/// Older releases mistake what follows these bytes for an unreadable summary, and ignore it.
 const MARKS_START: [u8; 2] = [SUMMARY_MARK, b'@'];
 
-/// Among 200,000 other sessions, one has the caller's hash in one of five million searches.
+/// Length of the caller's hash. With 200,000 other sessions in the log, about one search in five
+/// million meets a collision.
 const SESSION_BYTES: usize = 5;
 
-/// Processes that are nested more deeply count as their ancestor.
+/// More deeply nested processes get the caller id of their ancestor at this depth.
 const PROCESSES_MAX: usize = 24;
 
-/// Set in the hash of a caller that has a name. It lies above the bytes of a session's hash.
+/// The bit that is set in a hash of `QUORLITE_CALLER`. It lies above the bytes of a session's hash.
 const NAMED_CALLER: u64 = 1 << (8 * SESSION_BYTES);
 
-/// Release 0.6.0 takes these low bits of a command's id for a process id and a background flag.
+/// Release 0.6.0 interprets this many low bits of a command's id as a process id and a background
+/// flag.
 const PROCESS_BITS: u32 = 9;
 
-/// What the log keeps behind the JSON of a request.
+/// The sender of a write, as the log stores it after the request's JSON.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteSender {
-    /// Empty for the command `quorlite` without a user.
+    /// The user's name. Empty if the `quorlite` client sent the write without a user.
     pub(crate) name: Option<String>,
+    /// The comma-separated caller ids, as received in `SENDER_HEADER`.
     pub(crate) marks: Option<String>,
 }
 
@@ -58,7 +67,8 @@ impl WriteSender {
         self.append_with(None, payload);
     }
 
-    /// `baton` is the nonce of a request that continues a transaction.
+    /// Appends the trailer to `payload`. `baton` is the nonce of a request that continues a
+    /// transaction.
     pub(crate) fn append_with(&self, baton: Option<u64>, payload: &mut Vec<u8>) {
         if self.marks.is_some() || baton.is_some() {
             payload.extend(MARKS_START);
@@ -71,6 +81,7 @@ impl WriteSender {
     }
 }
 
+/// A parsed caller id. The module comment describes its parts.
 #[derive(Clone, Debug)]
 pub(crate) struct SenderMark {
     session: u64,
@@ -81,7 +92,8 @@ pub(crate) struct SenderMark {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MarkedCommand {
-    /// Together with the rest of the mark, it is the same for all requests of one command.
+    /// Identifies the command together with the rest of the caller id. All requests of one command
+    /// have the same value.
     pub(crate) id: u64,
     /// Whether the command may have written before this request.
     pub(crate) continues: bool,
@@ -91,11 +103,12 @@ pub(crate) struct MarkedCommand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CommandId(u64);
 
+/// One process in the chain from the session down to the client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MarkedProcess {
     /// Clock ticks between its parent's start and its own.
     pub(crate) delay: u64,
-    /// The low byte of its id, which orders the processes of one tick.
+    /// The low byte of the process id, which orders processes that started in the same tick.
     pub(crate) id: u8,
     pub(crate) is_background: bool,
 }
@@ -107,7 +120,7 @@ impl SenderMark {
         Self { session, processes: processes.take(PROCESSES_MAX).collect(), command: None }
     }
 
-    /// The mark of a caller that has stated its name.
+    /// Returns the id of a caller that has named itself with `QUORLITE_CALLER`.
     pub(crate) fn named(name_hash: &[u8]) -> Self {
         let unnamed = Self::new(name_hash, std::iter::empty());
         Self { session: unnamed.session | NAMED_CALLER, ..unnamed }
@@ -117,7 +130,7 @@ impl SenderMark {
         self.session & NAMED_CALLER != 0
     }
 
-    /// Whether no other process has the same mark.
+    /// Whether no other process has the same caller id.
     pub(crate) fn identifies_process(&self) -> bool {
         !self.is_named() && self.processes.len() < PROCESSES_MAX
     }
@@ -133,7 +146,7 @@ impl SenderMark {
         Some(CommandId(hasher.finish()))
     }
 
-    /// Whether its command may have written before this request.
+    /// Whether the command may have written before this request.
     pub(crate) fn continues(&self) -> bool {
         self.command.is_some_and(|command| command.continues)
     }
@@ -155,7 +168,7 @@ impl SenderMark {
         Some(Self { session, processes: processes.collect::<Option<_>>()?, command })
     }
 
-    /// Makes each of the `jobs` among its processes a background job.
+    /// Flags each process in the chain that is one of `jobs` as a background job.
     pub(crate) fn with_jobs(mut self, jobs: &[Self]) -> Self {
         for job in jobs {
             if let Some(shared @ 1..) = self.shared_with(job)
@@ -167,7 +180,8 @@ impl SenderMark {
         self
     }
 
-    /// How many processes both descend from. `None` if their sessions differ.
+    /// Returns the length of the common prefix of both process chains, or `None` if the sessions
+    /// differ.
     pub(crate) fn shared_with(&self, other: &Self) -> Option<usize> {
         let pairs = self.processes.iter().zip(&other.processes);
         let shared =
@@ -175,7 +189,8 @@ impl SenderMark {
         (self.session == other.session).then(|| shared.count())
     }
 
-    /// Whether the script that both share has started this one's command after the other's.
+    /// Whether the closest common ancestor, such as a script, started this caller's command after
+    /// the command of `other`.
     pub(crate) fn began_after(&self, other: &Self) -> bool {
         let shared = self.shared_with(other);
         let commands = shared.and_then(|at| self.processes.get(at).zip(other.processes.get(at)));
@@ -184,8 +199,9 @@ impl SenderMark {
         })
     }
 
-    /// Whether this is a job of the session itself that began after the other's client. A job
-    /// whose parent has ended looks so, whichever script has started it.
+    /// Whether this caller is in a background job directly under the session that started after the
+    /// client of `other`. A job whose parent has exited appears directly under the session,
+    /// whichever script started it.
     pub(crate) fn is_job_since(&self, other: &Self) -> bool {
         let began = other.processes.iter().fold(0, |sum, it| it.delay.saturating_add(sum));
         self.shared_with(other) == Some(0)
@@ -195,7 +211,8 @@ impl SenderMark {
             })
     }
 
-    /// Whether both are of one session, and this one is in no background job without the other.
+    /// Whether both callers are in the same session, and every background job that contains this
+    /// caller also contains `other`.
     pub(crate) fn is_foreground_for(&self, other: &Self) -> bool {
         self.shared_with(other)
             .is_some_and(|shared| !self.processes[shared..].iter().any(|it| it.is_background))
@@ -215,18 +232,19 @@ impl fmt::Display for SenderMark {
     }
 }
 
-/// What an entry holds if the request with this baton has made it.
+/// Returns the trailer field that identifies the request with this baton in its entry.
 pub(crate) fn recorded_baton(nonce: u64) -> String {
     format!("#{nonce:016x}")
 }
 
-/// Whether the value of a [`SENDER_HEADER`] may go into the log.
+/// Whether the value of a [`SENDER_HEADER`] is valid and may be stored in the log.
 pub(crate) fn are_marks(text: &str) -> bool {
     (1..=MARKS_BYTES_MAX).contains(&text.len())
         && text.split(',').all(|it| it.is_empty() || SenderMark::parse(it).is_some())
 }
 
-/// Splits a recorded request into its JSON with its summary, its marks, and its user's name.
+/// Splits a recorded request into its JSON (including any summary), its caller ids and its user's
+/// name.
 pub(crate) fn split_sender(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
     let (request, fields, name) = split_trailer(payload);
     let marks = fields.and_then(|fields| fields.split('#').next());
@@ -235,7 +253,7 @@ pub(crate) fn split_sender(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]
 
 /// The text of a recorded request's [`record::RequestRecord`], if it has one.
 pub(crate) fn find_record(payload: &[u8]) -> Option<&str> {
-    // A baton has only hex digits.
+    // A baton has only hex digits, so it cannot begin with the record's prefix.
     split_trailer(payload).1?.split('#').skip(1).find(|field| field.starts_with(record::PREFIX))
 }
 
@@ -247,7 +265,7 @@ pub(crate) fn insert_record(payload: &mut Vec<u8>, record: &impl fmt::Display) {
     payload.splice(end..end, [start, format!("#{record}").as_bytes()].concat());
 }
 
-/// Returns the JSON with its summary, the fields that `#` separates, and the user's name.
+/// Returns the JSON (including any summary), the `#`-separated fields, and the user's name.
 fn split_trailer(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
     let (request, name) = memchr::memchr(0, payload)
         .map_or((payload, None), |at| (&payload[..at], Some(&payload[at + 1..])));

@@ -1,4 +1,9 @@
-//! Cluster configurations, their majorities, and which configuration is in force.
+//! Cluster configurations (sets of voters and learners) and their majorities.
+//!
+//! Elections, commitment and reads all compute their quorums through `Configuration`.
+//! `Configurations` tracks every configuration in the log, because a configuration takes effect as
+//! soon as it is appended and must be rolled back if its entry is truncated (Ongaro's Raft thesis,
+//! 4.1).
 
 use std::collections::BTreeSet;
 
@@ -51,12 +56,13 @@ impl Configuration {
         self.voters.len() == 1 && self.is_voter(id)
     }
 
-    /// Whether `is_one` holds for more than half of the voters. False without voters.
+    /// Whether `agrees` is true for more than half of the voters. False if there are no voters.
     pub fn is_majority(&self, is_one: impl Fn(&NodeId) -> bool) -> bool {
         self.counted().filter(|id| is_one(id)).count() * 2 > self.counted().count()
     }
 
-    /// The highest number that a majority of the voters has reached; 0 without voters.
+    /// Returns the highest index or round that a majority of the voters has reached, given each
+    /// voter's value. Returns 0 if there are no voters.
     pub fn reached_by_majority(&self, reached: impl Fn(&NodeId) -> Index) -> Index {
         let mut numbers: Vec<Index> = self.counted().map(reached).collect();
         // A majority has reached the lower median.
@@ -72,8 +78,8 @@ impl Configuration {
         self.voters.iter().chain(learners.into_iter().flatten())
     }
 
-    /// Counts the voters that are in only one of the two configurations. If there is at most one,
-    /// their majorities always overlap (thesis, 4.1).
+    /// Counts the voters that are in only one of the two configurations. If the count is at most
+    /// one, any majorities of the two configurations overlap (thesis, 4.1).
     pub fn voters_changed(&self, other: &Self) -> usize {
         self.voters.symmetric_difference(&other.voters).count()
     }
@@ -99,8 +105,9 @@ impl Configurations {
         self.0.last().expect("there is always one").0
     }
 
-    /// Whether `id` is a voter in the last committed configuration or a later one. A node being
-    /// removed may be the only one that can be elected to commit its removal (thesis, 4.2.2).
+    /// Whether `id` is a voter in the last committed configuration or a later one. A node that is
+    /// being removed may still campaign, because it may be the only one that can be elected to
+    /// commit its removal (thesis, 4.2.2).
     pub(super) fn may_lead(&self, id: &str, commit: Index) -> bool {
         let superseded = self.0.iter().rposition(|(index, _)| *index <= commit).unwrap_or(0);
         self.0[superseded..].iter().any(|(_, configuration)| configuration.is_voter(id))

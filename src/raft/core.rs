@@ -1,7 +1,12 @@
-//! The state of a Raft node and its main entry points.
+//! The state of a Raft node, and the entry points through which the driver advances it.
 //!
-//! `election`, `replication`, `reads` and `membership` hold the protocol logic. They share this one
-//! state because role, term and log change together. None of them performs I/O.
+//! The driver (the caller, which performs all I/O) feeds `Core` with `tick` and `step`. The core
+//! accumulates the resulting work in a `Ready`, which the driver collects with `take_ready`. This
+//! file applies the term rules that are common to all messages, and dispatches each message to its
+//! handler.
+//!
+//! The handlers are in `election`, `replication`, `reads` and `membership`. They share this one
+//! struct because role, term and log change together. None of them performs I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -52,7 +57,8 @@ pub enum Role {
         /// The leader of this term.
         leader: Option<NodeId>,
     },
-    /// Asks whether it would be elected (thesis, 9.6).
+    /// Asks the other voters whether it would be elected, without starting a new term (thesis,
+    /// 9.6).
     PreCandidate {
         /// The nodes that have granted a pre-vote.
         granted: BTreeSet<NodeId>,
@@ -66,7 +72,7 @@ pub enum Role {
     },
     /// Leads the current term.
     Leader {
-        /// The no-op that began this leadership.
+        /// The index of the no-op with which this leader began its term.
         first: Index,
     },
 }
@@ -91,6 +97,8 @@ pub enum Refusal {
 pub(super) struct LeaderTransfer {
     pub(super) to: NodeId,
     pub(super) ticks: u32,
+    /// Whether `TimeoutNow` has been sent. It is reset periodically, so that the message is
+    /// repeated.
     pub(super) is_asked: bool,
 }
 
@@ -115,10 +123,10 @@ pub struct Core {
     pub(super) agreed: Index,
     pub(super) election_ticks: u32,
     pub(super) heartbeat_ticks: u32,
-    /// Replaces `heartbeat_ticks` between a leader's heartbeats if it is larger.
+    /// The heartbeat interval of an idle leader. It overrides `heartbeat_ticks` if it is larger.
     pub(super) quiescent_ticks: u32,
     pub(super) random: SplitMix,
-    /// Ticks since a leader was heard, or since the campaign began.
+    /// Ticks since this node last heard from a leader, or since its campaign began.
     pub(super) elapsed_ticks: u32,
     /// The node campaigns when `elapsed_ticks` reaches this value.
     pub(super) timeout_ticks: u32,
@@ -128,10 +136,12 @@ pub struct Core {
     pub(super) transfer: Option<LeaderTransfer>,
     pub(super) reads: PendingReads,
     pub(super) held_messages: VecDeque<HeldMessage>,
+    /// Each `Ready` that the driver has taken but not yet reported as saved.
     pub(super) saving: VecDeque<UnsavedReady>,
-    /// The lowest truncation point since the last `Ready` with entries; `Index::MAX` if none.
+    /// The lowest index after which the log was truncated since the last `Ready` with entries;
+    /// `Index::MAX` if there was no truncation.
     pub(super) cut: Index,
-    /// The state before each snapshot install that is not saved yet.
+    /// The state to restore for each snapshot install that is not saved yet, in case saving fails.
     pub(super) pending_installs: VecDeque<PendingInstall>,
     /// The number of the next `Ready` that has to be saved.
     pub(super) number: u64,
@@ -139,16 +149,18 @@ pub struct Core {
     pub(super) hard_state_number: u64,
     /// The number of the last saved `Ready`.
     pub(super) saved_number: u64,
+    /// How often the driver has called `append_failed`.
     pub(super) failures: u64,
     /// Whether this node would be unable to write as leader.
     pub(super) is_unfit: bool,
-    /// Whether this node should lead only if no other can.
+    /// Whether this node should lead only if no other node can.
     pub(super) is_low_priority: bool,
-    /// This node has refused a pre-vote for an older log since it last heard from a leader.
+    /// Whether this node has refused a pre-vote because its own log is newer, since it last heard
+    /// from a leader.
     pub(super) has_newer_log: bool,
     /// Ticks that a sync takes on this node's disk.
     pub(super) disk_ticks: u32,
-    /// The elections that this node has started since it last heard from a leader.
+    /// The number of elections that this node has started since it last heard from a leader.
     pub(super) failed_campaigns: u32,
     pub(super) is_removed: bool,
     pub(super) peer_logs: PeerLogs,
@@ -226,7 +238,7 @@ impl Core {
         self.step_admitted(from, message, &Provenance::default());
     }
 
-    /// Handles a message that has passed [`Self::admit`].
+    /// Handles a message that has passed the fork checks of [`Self::admit`].
     pub(crate) fn step_admitted(
         &mut self,
         from: &NodeId,
@@ -299,8 +311,9 @@ impl Core {
         true
     }
 
-    /// Replies to a stale message with the current term and otherwise empty values. The sender may
-    /// be leader again by now, with restarted round numbers.
+    /// Replies to a message from an older term. The reply carries the current term, but zero for
+    /// the round and the log position, because the sender may be leader again by now and may have
+    /// restarted its round numbers.
     pub(super) fn answer_stale(&mut self, from: &NodeId, payload: &Payload) {
         let round = 0;
         let answer = match payload {
@@ -317,7 +330,7 @@ impl Core {
         self.send(from, answer);
     }
 
-    /// Forgets the entries up to `start`, which a checkpoint covers.
+    /// Forgets the entries up to and including `start`, which a checkpoint covers.
     pub fn compacted_to(&mut self, start: EntryId) {
         for install in &mut self.pending_installs {
             if start.index > install.log.start().index {
@@ -407,7 +420,7 @@ impl Core {
         self.log.start()
     }
 
-    /// The term at `index`, where it is known.
+    /// The term of the entry at `index`, or `None` if the index is outside the log.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }
@@ -437,17 +450,18 @@ impl Core {
         self.peers.get(peer).map(|progress| progress.matched)
     }
 
-    /// On a leader: ticks since `peer` was heard.
+    /// On a leader: the ticks since the last reply from `peer`.
     pub fn silent_ticks(&self, peer: &str) -> Option<u32> {
         self.peers.get(peer).map(|progress| progress.silent_ticks)
     }
 
-    /// On a leader: whether `peer` denied holding acknowledged entries within an election timeout.
+    /// On a leader: whether `peer` has shown, within the last election timeout, that it has lost
+    /// entries that it had acknowledged.
     pub fn is_forgetful(&self, peer: &str) -> bool {
         self.peers.get(peer).is_some_and(|progress| progress.lost_log_ticks > 0)
     }
 
-    /// Ticks since the leader was heard; 0 on a leader.
+    /// The ticks since this node last heard from the leader; 0 on a leader.
     pub fn ticks_without_leader(&self) -> u32 {
         if self.is_leader() { 0 } else { self.elapsed_ticks }
     }
@@ -457,8 +471,8 @@ impl Core {
         matches!(self.role, Role::Leader { .. })
     }
 
-    /// Whether this node leads and has committed an entry of its own term. Only then does it know
-    /// the commit index and may serve reads.
+    /// Whether this node leads and has committed an entry of its own term. Until then, a leader
+    /// does not know the commit index and must not serve reads.
     pub fn is_established(&self) -> bool {
         matches!(&self.role, Role::Leader { first, .. } if self.commit >= *first)
     }
@@ -468,7 +482,7 @@ impl Core {
         self.push_from(term, self.forks.leadership.unwrap_or(NO_ID), content)
     }
 
-    /// Appends an entry to the log.
+    /// Appends an entry that was created by the leader with the id `leadership`.
     pub(super) fn push_from(
         &mut self,
         term: Term,

@@ -1,17 +1,22 @@
-//! Keeps a node that has lost entries or a vote from voting as if it had never known them.
+//! Restricts the votes of a node that may have lost log entries or its vote.
 //!
-//! A node that knows of such a loss starts *in doubt*. It follows a leader as usual, but its own
-//! log does not say what a candidate must hold. The doubt ends in one of two ways:
+//! Raft is safe only if a voter remembers what it has acknowledged. A node whose log was damaged
+//! could otherwise help to elect a leader that is missing committed entries. A node that knows of
+//! such a loss therefore starts in a state in which it *distrusts its log*. It follows a leader as
+//! usual, but does not judge candidates by its own log. The distrust ends in one of two ways:
 //!
-//! * It has saved all that a leader has committed, and an entry of that leader's term.
-//! * Every other voter has asked for a pre-vote, and none has a newer log. If one has, this node
-//!   votes only for a log that is as new. So one remaining copy of an entry is enough.
+//! * The node has saved everything that a leader has committed, and an entry of that leader's term.
+//! * Every other voter has requested a pre-vote, and none has a newer log. If one does, this node
+//!   votes only for a log that is at least as new, so that a single surviving copy of an entry is
+//!   enough to preserve it.
 //!
-//! The doubt is stored in place of the vote, so it outlasts a restart. A vote given in doubt is not
-//! stored: after a restart, the candidate's next pre-vote shows that its term is used up.
+//! The distrust is stored in place of the vote in the `HardState`, so that it survives a restart. A
+//! vote granted in this state is not stored. That is safe because, after a restart, the candidate's
+//! next pre-vote shows that its term has been used.
 //!
-//! A node whose disk was put back from an image knows of no loss. So no node supports a log that
-//! lacks what a leader has called committed. Without a loss, such a log could not win anyway.
+//! A node whose disk was restored from an image does not know that it has lost anything. For this
+//! reason no node, in any state, supports a candidate whose log ends before an entry that a leader
+//! has announced as committed. Unless data was lost, such a candidate could not win anyway.
 
 use std::collections::BTreeMap;
 
@@ -22,25 +27,29 @@ use super::types::{EntryId, HardState, Index, NodeId, Term};
 /// What a node has learned about the logs of its peers since it started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerLogs {
-    /// The highest commit index that a leader has named.
+    /// The highest commit index that a leader has announced.
     commit: Index,
-    /// The last committed entry whose term a leader has named too.
+    /// The last entry that a leader has announced as committed and whose term is also known.
     committed: EntryId,
-    /// In doubt: the term and the last entry of each node that has asked for a pre-vote.
+    /// While this node distrusts its log: the term and the last entry of each voter that has
+    /// requested a pre-vote.
     logs: BTreeMap<NodeId, (Term, EntryId)>,
-    /// In doubt: the last term in which this node has voted.
+    /// While this node distrusts its log: the last term in which it has voted.
     voted: Term,
-    /// In doubt: the term and the commit index of the first append that matched in that term.
+    /// How far this node must catch up to trust its log again: a leader's term, and the commit
+    /// index in the first append of that term that matched.
     target: (Term, Index),
 }
 
 impl Core {
-    /// Whether this node may have lost entries or a vote, and has not made up for that yet.
+    /// Whether this node may have lost entries or its vote, and has not yet recovered from the
+    /// loss.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.hard_state.is_in_doubt()
     }
 
-    /// Notes a leader's commit index, and an entry of its log.
+    /// Records the commit index that a leader has announced. `entry` is any entry of that leader's
+    /// log.
     pub(super) fn note_commit(&mut self, commit: Index, entry: EntryId) {
         self.peer_logs.commit = self.peer_logs.commit.max(commit);
         if entry.index <= commit {
@@ -48,27 +57,30 @@ impl Core {
         }
     }
 
-    /// The highest commit index that a leader has named, and the last such entry of a known term.
+    /// Returns the highest commit index that a leader has announced, and the last announced entry
+    /// whose term is known.
     pub(super) fn announced_commit(&self) -> (Index, EntryId) {
         (self.peer_logs.commit, self.peer_logs.committed)
     }
 
-    /// Called when a leader turns out to have another history, so its commit index means nothing.
+    /// Called when a leader turns out to have a forked log, which makes its commit index
+    /// meaningless to this node.
     pub(super) fn forget_announced_commit(&mut self) {
         (self.peer_logs.commit, self.peer_logs.committed) = (0, EntryId::default());
     }
 
-    /// Notes the commit index of an append that matches. The leader then counts on no lost entry,
-    /// because an append begins after all that the leader takes this node to hold.
+    /// Records the commit index of a matching append as the catch-up target for this term. At this
+    /// point the leader no longer relies on any lost entry, because an append begins after
+    /// everything that the leader believes this node to hold.
     pub(super) fn note_matching_append(&mut self, commit: Index) {
         if self.peer_logs.target.0 < self.term() {
             self.peer_logs.target = (self.term(), commit);
         }
     }
 
-    /// Notes the log of a node that asks for a pre-vote for `term`.
+    /// Records the last entry of a node that requests a pre-vote for `term`.
     pub(super) fn note_peer_log(&mut self, from: &NodeId, term: Term, last: EntryId) {
-        // With an older term, the sender may have led since it asked.
+        // A request for an older term may be outdated: its sender may have been leader since.
         if self.is_in_doubt() && term > self.term() && self.configuration().is_voter(from) {
             self.peer_logs.logs.insert(from.clone(), (term - 1, last));
         }
@@ -78,8 +90,8 @@ impl Core {
         self.peer_logs.voted = self.term();
     }
 
-    /// Whether nothing that this node may have lost speaks against a leader of `term` whose log
-    /// ends at `last`.
+    /// Whether this node may vote for a candidate in `term` whose log ends at `last`, considering
+    /// the entries and the vote that this node may have lost.
     pub(super) fn may_support(&self, term: Term, last: EntryId) -> bool {
         let has_committed = last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;
         let is_newest =
@@ -92,9 +104,11 @@ impl Core {
         !self.is_in_doubt() && self.may_support(self.term() + 1, self.log.last())
     }
 
-    /// The last term in which this node can have voted, and the newest log of the other voters.
-    /// `None` until all have reported. A lost entry may have added voters, so one must have
-    /// reported.
+    /// Returns the last term in which this node can have voted, and the last entry of the newest
+    /// log among the other voters.
+    ///
+    /// Returns `None` until all other voters have reported their logs. It also returns `None` if no
+    /// other voter is known, because a lost entry may have added voters.
     fn newest_of_voters(&self) -> Option<(Term, EntryId)> {
         let mut found = None;
         for voter in self.configuration().voters().iter().filter(|id| **id != self.id) {
@@ -105,14 +119,16 @@ impl Core {
         found
     }
 
-    /// Ends the doubt if the saved log is known to lack nothing. The vote of this term stays used.
+    /// Trusts the log again if its saved part is known to be complete. The node then records a vote
+    /// for itself, because it may already have voted in this term.
     pub(super) fn resolve_doubt(&mut self) {
         if !self.is_in_doubt() {
             return;
         }
         let (term, held) = (self.term(), self.agreed.min(self.saved));
         let (target_term, target) = self.peer_logs.target;
-        // No leader has term 0. A node is there if it has lost its log before any checkpoint.
+        // Term 0 has no leader to catch up with. A node is in term 0 if it lost its log before its
+        // first checkpoint.
         let has_caught_up = term > 0
             && target_term == term
             && ((held >= target && self.log.term_at(held) == Some(term))
@@ -137,7 +153,7 @@ mod tests {
     use super::super::{Configuration, Message, Payload, Provenance, Role, Start};
     use super::*;
 
-    /// One of three voters. Its entries have these terms, and are committed.
+    /// Creates one of three voters, whose entries have these terms and are all committed.
     fn voter(terms: &[Term]) -> Core {
         Core::new(Start {
             id: "a".to_owned(),

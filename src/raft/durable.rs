@@ -1,8 +1,13 @@
 //! Tracks which state is durable, and holds each message back until the state that it promises is
-//! on disk (Raft paper, figure 2; thesis, 3.8 and 10.2.1).
+//! on disk (Raft paper, figure 2; Ongaro's thesis, 3.8 and 10.2.1).
 //!
-//! Truncation discards the held messages about the dropped entries, because other entries may take
-//! their indexes.
+//! The core keeps running while its caller, the driver, writes. Each batch of work (`Ready`) that
+//! has something to save gets an ascending number, and the driver reports the outcome with
+//! `Core::saved` or `Core::append_failed`. A held message records the `Ready` number and the log
+//! index that it waits for.
+//!
+//! Truncating the log discards the held messages about the dropped entries, because other entries
+//! may reuse their indexes.
 
 use super::configuration::Configurations;
 use super::core::{Core, Role};
@@ -11,7 +16,8 @@ use super::log_terms::LogTerms;
 use super::message::{Message, Payload};
 use super::types::{EntryId, Index, NodeId};
 
-/// Replaces a `Ready` number when writing the hard state failed. The next tick retries.
+/// Used in place of a `Ready` number when writing the hard state failed. The next tick retries the
+/// write.
 pub(super) const UNWRITTEN: u64 = u64::MAX;
 
 /// A message that waits until the state that it promises is durable.
@@ -31,7 +37,8 @@ pub(super) struct UnsavedReady {
     pub(super) number: u64,
     /// The last log index as of this `Ready`, lowered by later truncations.
     pub(super) last: Index,
-    /// The index after which it truncates before appending; `Index::MAX` if it does not.
+    /// The index after which this `Ready` truncates the log before appending; `Index::MAX` if it
+    /// does not truncate.
     pub(super) cut: Index,
 }
 
@@ -72,16 +79,17 @@ impl Core {
 
     /// Reports that a `Ready` did not fit on the disk. Its entries after `last` are lost.
     ///
-    /// The driver must discard every unsaved `Ready` taken before this call. Later ones have a
-    /// higher `failures`. The lost entries were never reported as durable.
+    /// The driver must discard every unsaved `Ready` taken before this call. Later ones can be
+    /// recognised by their higher `failures` count. The lost entries were never reported as
+    /// durable.
     ///
-    /// A leader steps down, so that a node that can write takes over, unless it is the only member.
-    /// Even a sole voter with learners starts a new term: the learners may hold the lost entries,
-    /// whose indexes will be reused.
+    /// Unless it is the only member, a leader steps down so that a node that can write takes over.
+    /// Even a sole voter starts a new term if it has learners, because the learners may hold the
+    /// lost entries, whose indexes will be reused.
     pub fn append_failed(&mut self, last: EntryId) {
         assert!(last.index >= self.commit, "what is committed has been written");
         self.failures += 1;
-        // After an unsaved truncation, the logs in memory and on disk diverge earlier.
+        // If a truncation was not saved, the logs in memory and on disk diverge before `last`.
         let cuts = self.saving.drain(..).map(|saving| saving.cut);
         let end = cuts.fold(last.index.min(self.cut), Index::min);
         let was_alone = self.is_only_member();
@@ -108,6 +116,7 @@ impl Core {
         configuration.is_only_voter(&self.id) && configuration.learners().is_empty()
     }
 
+    /// False except when a test injects the bug that a sole voter stays in its term.
     fn keeps_term(&self) -> bool {
         planted(RaftBug::PlaceGivenAgain) && self.configuration().is_only_voter(&self.id)
     }

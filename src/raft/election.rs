@@ -1,9 +1,16 @@
-//! Elections: pre-votes, votes and the leader's quorum check (Raft paper, section 5.2; thesis,
-//! 3.10, 4.2.3, 6.4.1 and 9.6).
+//! Elections: pre-votes, votes and the leader's quorum check (Raft paper, section 5.2; Ongaro's
+//! thesis, 3.10, 4.2.3, 6.4.1 and 9.6).
 //!
-//! A pre-vote changes no node's term or vote. A leader steps down if it hears from no majority for
-//! an election timeout. A node that hears from a leader does not vote for another node. So a
-//! partitioned or removed node cannot disrupt the cluster.
+//! When its election timeout expires, a node first requests pre-votes, and starts a new term only
+//! if a majority would elect it. Three rules keep a partitioned or removed node from disrupting the
+//! cluster:
+//!
+//! * A pre-vote changes no node's term or vote.
+//! * A node that hears from a leader does not vote for another node.
+//! * A leader steps down if it hears from no majority for an election timeout.
+//!
+//! The timeout is longer on nodes that would make poor leaders, after failed elections, and on slow
+//! disks. Further voting restrictions, for nodes that may have lost entries, are in `log_loss`.
 
 use std::collections::BTreeSet;
 
@@ -17,17 +24,19 @@ use super::types::{EntryId, HardState, NodeId, Term};
 /// known to be dead. An election needs two round trips and a sync.
 const HEARTBEATS_PER_RANK: u32 = 2;
 
-/// How often failed elections double the timeout. Other voters may have slower disks.
+/// The maximum number of times that failed elections double the timeout. The back-off is needed
+/// because other voters may have slower disks.
 const DOUBLINGS_MAX: u32 = 3;
 
-/// The syncs to allow for a vote, which may have to wait for a sync in progress.
+/// The number of syncs to allow for saving a vote, which may have to wait for a sync in progress.
 const SYNCS_PER_VOTE: u32 = 2;
 
 /// Multiplies the election timeout of a node that cannot write. This gives the other nodes time for
-/// two elections. If none has won by then, none is a better choice.
+/// two elections. If none of them has won by then, none is a better choice than this node.
 const UNFIT_TIMEOUT_FACTOR: u32 = 4;
 
-/// The same for a node that should lead only if no other can. It comes before an unfit one.
+/// Multiplies the election timeout of a node that should lead only if no other can. Such a node
+/// still campaigns before one that cannot write.
 const LOW_PRIORITY_TIMEOUT_FACTOR: u32 = 3;
 
 impl Core {
@@ -57,8 +66,8 @@ impl Core {
         self.is_unfit
     }
 
-    /// Sets whether this node campaigns later than the others, unless its log is newer than that of
-    /// a candidate. It still accepts a transfer.
+    /// Sets whether this node campaigns later than the others. The delay does not apply once the
+    /// node has seen a candidate with an older log. The node still accepts a leadership transfer.
     pub(crate) fn set_low_priority(&mut self, is_low_priority: bool) {
         self.is_low_priority = is_low_priority;
     }
@@ -68,8 +77,8 @@ impl Core {
         self.disk_ticks = ticks;
     }
 
-    /// Sets whether this node was removed by an entry that it does not hold. A removed node neither
-    /// votes nor leads, so that old members cannot form a second majority.
+    /// Sets whether this node was removed by an entry that is not in its own log. A removed node
+    /// neither votes nor leads, so that former members cannot form a second majority.
     pub fn set_removed(&mut self, is_removed: bool) {
         self.is_removed = is_removed;
         if is_removed && !matches!(self.role, Role::Follower { .. }) {
@@ -88,8 +97,9 @@ impl Core {
         self.become_follower(self.hard_state.term, None);
     }
 
-    /// Whether this node leads, and a majority without it answers and has saved what it received.
-    /// A voter in doubt does not count, because it would elect no successor.
+    /// Whether this node is the leader, and the other voters could form a majority without it. Only
+    /// voters that respond and have saved what they received count. A voter that distrusts its log
+    /// (may have lost entries) does not count, because it would not elect a successor.
     pub(crate) fn can_others_commit(&self, is_in_doubt: impl Fn(&NodeId) -> bool) -> bool {
         let is_able = |peer: &PeerProgress| {
             peer.silent_ticks < self.election_ticks && peer.matched >= peer.received
@@ -98,7 +108,8 @@ impl Core {
         self.is_leader() && self.configuration().is_majority(counts)
     }
 
-    /// The most up-to-date voter of those that have answered recently, or else of all.
+    /// Returns the most up-to-date voter among those that have replied recently, or among all
+    /// voters if none has.
     fn best_successor(&self) -> Option<&NodeId> {
         let may_lead = |id: &NodeId| self.configuration().is_voter(id) && !self.is_outdated(id);
         let voters = self.peers.iter().filter(|(id, _)| may_lead(id));
@@ -199,7 +210,8 @@ impl Core {
         let granted = term > own && is_free && is_fit;
         self.has_newer_log |= is_free && !self.is_up_to_date(last);
         let payload = Payload::PreVoteReply { granted };
-        // A refusal carries this node's term. A sender with an older term needs it to ever win.
+        // A refusal carries this node's term, because a sender with an older term must learn it in
+        // order to ever win.
         let message = Message { term: if granted { term } else { own }, payload };
         self.send_message(from, message, 0);
     }
@@ -283,7 +295,8 @@ impl Core {
         if is_granted {
             granted.insert(from.clone());
         }
-        // After a disk image, votes for this term can arrive before this node has saved its own.
+        // If this node was restored from a disk image, votes for this term can arrive before it has
+        // saved its own vote, so its own vote is required explicitly.
         if let Role::Candidate { granted, .. } = &self.role
             && granted.contains(&self.id)
             && self.configuration().is_majority(|id| granted.contains(id))
@@ -339,8 +352,9 @@ impl Core {
         }
     }
 
-    /// A sole voter keeps leading if its no-op did not fit on the disk. The term must still begin
-    /// with a no-op, because that records the leadership id.
+    /// Appends the leader's no-op again if it did not fit on the disk. A sole voter keeps leading
+    /// after such a failure, but its term must still begin with a no-op, because the no-op records
+    /// the leadership id (see `history`).
     pub(super) fn repeat_lost_noop(&mut self) {
         if let Role::Leader { first } = self.role
             && self.log.last().index < first
@@ -349,7 +363,7 @@ impl Core {
         }
     }
 
-    /// Sets a longer time between heartbeats, or 0 for the usual one.
+    /// Sets a longer heartbeat interval. 0 restores the normal interval.
     pub(crate) fn set_quiescent_ticks(&mut self, ticks: u32) {
         self.quiescent_ticks = ticks;
     }
@@ -359,7 +373,7 @@ impl Core {
         self.heartbeat_ticks.max(self.quiescent_ticks).saturating_sub(self.heartbeat_elapsed)
     }
 
-    /// Whether a majority has been heard within an election timeout (thesis, 6.2).
+    /// Whether a majority has replied within the last election timeout (thesis, 6.2).
     fn has_active_quorum(&self) -> bool {
         let is_heard = |id: &NodeId| {
             let peer = self.peers.get(id);
@@ -372,7 +386,8 @@ impl Core {
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         debug_assert!(term >= self.hard_state.term, "a node never returns to an older term");
         if term > self.hard_state.term {
-            // The doubt is stored as a vote, and must outlast the term.
+            // The marker for a distrusted log is stored as the vote, and must survive the term
+            // change.
             let vote = if self.is_in_doubt() { self.hard_state.vote.clone() } else { None };
             self.enter_term(HardState { term, vote });
         }

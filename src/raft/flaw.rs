@@ -1,25 +1,28 @@
-//! Bugs that tests inject into the protocol to check that the simulation finds them. They are
-//! compiled out except in unit tests.
+//! Deliberate bugs that tests inject into the protocol, to check that the simulation detects them.
+//!
+//! A test selects a bug with `plant`. The Raft code calls `planted(RaftBug::X)` wherever it
+//! enforces a rule, and breaks the rule if the call returns true. Outside unit tests that function
+//! is a constant false, so the bugs are compiled out.
 
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(test), expect(dead_code, reason = "nobody plants them"))]
 pub(super) enum RaftBug {
-    /// A vote is promised before it is on the disk.
+    /// A vote is sent before it is durable.
     VoteNotSynced,
-    /// A log is acknowledged before it is on the disk.
+    /// Entries are acknowledged before they are durable.
     AcknowledgesBeforeSync,
-    /// Votes go to logs that lack entries.
+    /// A node votes for a candidate whose log is older than its own.
     VotesForOlderLogs,
     /// A node votes for several candidates in one term.
     TwoVotesATerm,
-    /// A pre-vote begins the term that it asks about.
+    /// A pre-vote request moves its receiver to the proposed term.
     PreVoteBumpsTerm,
     /// A leader without a majority keeps leading.
     NoCheckQuorum,
     /// A node that hears from a leader votes for another node.
     NoStickiness,
-    /// Entries of earlier terms are committed by counting.
+    /// Entries of earlier terms are committed by counting replicas.
     CommitsOldTerms,
     /// A leader starts its term without a no-op.
     NoNoop,
@@ -65,11 +68,11 @@ pub(super) enum RaftBug {
     PlaceGivenAgain,
     /// A restarted follower is not probed, so it does not learn how far its log matches.
     RestartNotProbed,
-    /// A leader keeps counting on entries that a follower has lost.
+    /// A leader keeps counting entries that a follower has lost.
     LossNotBelieved,
-    /// A node that has lost entries votes by what is left.
+    /// A node that has lost entries judges candidates by its remaining log.
     VotesInDoubt,
-    /// A node that has lost entries votes again as soon as it has a leader.
+    /// A node that has lost entries trusts its log again as soon as it has a leader.
     DoubtEndsEarly,
     /// Leadership ids are ignored, so a term that was used twice goes unnoticed.
     MatchesByTerm,
@@ -77,11 +80,11 @@ pub(super) enum RaftBug {
     CountsForkedMembers,
     /// The driver: an entry is applied twice after a restart.
     AppliesTwice,
-    /// The driver: a node that has lost its disk comes back under its old name.
+    /// The driver: a node that has lost its disk rejoins under its old ID.
     OldIdentity,
     /// The driver: a vote is forgotten by a restart.
     ForgetsVote,
-    /// The driver: an entry is appended without the body it names.
+    /// The driver: an entry is appended without the detached body that it refers to.
     BodyNotHeld,
     /// The driver: the log is dropped before the checkpoint that covers it is durable.
     CompactsTooEarly,
@@ -110,7 +113,7 @@ mod planting {
         static PLANTED: Cell<Option<RaftBug>> = const { Cell::new(None) };
     }
 
-    /// Whether `flaw` is injected in this thread.
+    /// Whether `bug` is injected in this thread.
     pub(in crate::raft) fn planted(flaw: RaftBug) -> bool {
         PLANTED.get() == Some(flaw)
     }

@@ -1,4 +1,9 @@
-//! What the core knows about the histories of its peers. `forks` has the rules.
+//! The state that the Raft core keeps in order to detect forked logs, in which two members have
+//! committed different entries at the same index.
+//!
+//! The rules that use this state are in `forks`. They rely on *leadership ids*, random numbers that
+//! distinguish two leaders of the same term, and on the *tag* (`HistoryTag`) that accompanies each
+//! message and identifies its sender's last committed entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +11,7 @@ use super::flaw::{RaftBug, planted};
 use super::history::{History, LeadershipId, Point};
 use super::types::{Index, NodeId, Term};
 
-/// A leader that lacks a committed entry of this node.
+/// A leader whose log does not contain an entry that this node has committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fork {
     pub(crate) leader: NodeId,
@@ -17,15 +22,17 @@ pub(crate) struct Fork {
 /// The core's state for the rules of `forks`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ForkDetector {
-    /// The leadership of the current term, once it is known.
+    /// The leadership id of the current term's leader, once it is known.
     pub(super) leadership: Option<LeadershipId>,
-    /// The id that this node uses if it wins its election.
+    /// The leadership id that this node will use if it wins an election.
     pub(super) next_leadership: LeadershipId,
-    /// The committed entry in each member's last message; `None` if that had no tag.
+    /// Each member's last committed entry, according to its last message; `None` if that message
+    /// had no tag.
     pub(super) reported: BTreeMap<NodeId, Option<Point>>,
-    /// An entry that an earlier run has applied. A database that awaits its repair may be older.
+    /// The last index that this node applied before its restart. It may exceed the commit index,
+    /// because a database that awaits repair may be at an older entry.
     pub(super) applied_before_start: Index,
-    /// The members that must send tags.
+    /// The members that are known to send tags. Untagged messages from them are dropped.
     pub(super) tagging: BTreeSet<NodeId>,
     pub(super) fork: Option<Fork>,
 }

@@ -1,21 +1,27 @@
-//! Keeps members with different histories from counting on each other.
+//! Detects forked logs, and keeps members with different histories from forming a majority.
 //!
 //! After a disk is restored from an image, a majority may have forgotten committed entries. The
-//! logs then fork: two members have committed different entries at the same index. No protocol can
-//! prevent that, but it must never go unnoticed. So every message carries a [`HistoryTag`], and
-//! [`Core::admit`] applies these rules before the core handles the message:
+//! logs then *fork*: two members have committed different entries at the same index. No protocol
+//! can prevent that, but it must never go unnoticed.
+//!
+//! Each leader has a random *leadership id*, which distinguishes its entries from those of another
+//! leader of the same term (see `history`). Every message carries a *tag* ([`HistoryTag`]) with
+//! that id and the sender's last committed entry. [`Core::admit`] applies these rules before the
+//! core handles the message:
 //!
 //! 1. A vote or an acknowledgement counts only if this node's log contains the sender's last
-//!    committed entry. This costs a healthy cluster nothing, because a rightful leader has all
+//!    committed entry. This costs a healthy cluster nothing, because a legitimate leader has all
 //!    committed entries.
-//! 2. A node ignores a leader that lacks one of its committed entries, and records a [`Fork`]. The
-//!    driver then saves the node's data and rejoins. Until then the node can still win an election
-//!    among the members that share its history.
-//! 3. A node that sees two leaderships in one term moves to the next term, which deposes both.
+//! 2. A node ignores a leader that is missing one of the node's committed entries, and records a
+//!    [`Fork`]. The driver (the core's caller) then saves the node's data and rejoins the cluster.
+//!    Until then the node can still win an election among the members that share its history.
+//! 3. A node that sees two leadership ids in one term moves to the next term, which deposes both
+//!    leaders.
 //!
 //! Releases up to 0.6.0 send no tags, so their entries are matched by term alone. The log records
-//! when all voters have sent tags. If one of them then sends none, it is ignored, because it has
-//! probably come back with an old disk image, which is exactly when terms cannot be trusted.
+//! when all voters have sent tags. If one of them later sends an untagged message, it is ignored,
+//! because it has probably been restored from an old disk image, which is exactly when terms cannot
+//! be trusted.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +35,8 @@ use super::types::{EntryId, Index, NodeId, Term};
 use super::validation::is_in_order;
 
 impl Core {
-    /// Gives a new core the leadership ids of its log. Without this call they count as unknown.
+    /// Supplies a new core with the leadership ids of its log, which are otherwise unknown.
+    /// `applied_before_start` is the last index that the node applied before its restart.
     pub(crate) fn recall_history(&mut self, history: History, applied_before_start: Index) {
         assert_eq!(history.last(), self.log.last(), "the history belongs to this log");
         let last = history.point_at(history.last().index);
@@ -39,12 +46,13 @@ impl Core {
         self.log.set_history(history);
     }
 
-    /// Sets the id for the next election that this node wins. It must be a fresh random number.
+    /// Sets the leadership id for the next election that this node wins. It must be a fresh random
+    /// number.
     pub(crate) fn set_next_leadership(&mut self, id: LeadershipId) {
         self.forks.next_leadership = id;
     }
 
-    /// Sets the members that the log records as sending tags.
+    /// Sets the members whose messages must carry a tag, as recorded in the log.
     pub(crate) fn require_tags(&mut self, members: &BTreeSet<NodeId>) {
         self.forks.tagging.clone_from(members);
     }
@@ -65,7 +73,8 @@ impl Core {
 
     /// The last entry that this node may have applied.
     pub(crate) fn committed_point(&self) -> Point {
-        // The driver applies up to `released` after a sync, before the core hears of that sync.
+        // After a sync the driver applies entries up to `released`, possibly before it has reported
+        // that sync to the core.
         let known = self.commit.max(self.released).max(self.forks.applied_before_start);
         let index = known.clamp(self.log.start().index, self.log.last().index);
         self.history().point_at(index).expect("the history covers the log")
@@ -75,7 +84,8 @@ impl Core {
         self.forks.fork.as_ref()
     }
 
-    /// The tag for a message of `term`. `prev` is the entry before those of an append.
+    /// Builds the tag for a message of `term`. For an append, `prev` is the entry that precedes the
+    /// appended entries.
     pub(crate) fn tag_for(&self, to: &NodeId, term: Term, prev: Option<EntryId>) -> HistoryTag {
         let reported = self.forks.reported.get(to).copied().flatten();
         HistoryTag {
@@ -109,7 +119,8 @@ impl Core {
             // Any other reply from a later term only makes this node step down.
             _ if message.term > self.term() => true,
             Payload::PreVoteReply { .. } | Payload::VoteReply { .. } => self.shares_history(tag),
-            // A delayed reply may answer what this node sent in the same term before a restore.
+            // The leadership id must match too, because a delayed reply may answer a message that
+            // this node sent in the same term before its disk was restored.
             Payload::HeartbeatReply { .. } | Payload::Appended { .. } | Payload::Refused { .. } => {
                 self.shares_history(tag)
                     && (tag.is_none_or(|tag| tag.leadership == self.forks.leadership)
@@ -147,20 +158,21 @@ impl Core {
         if is_known_fork || self.shows_fork(message, provenance) {
             self.reject_leader(from, message.term, provenance);
             if provenance.tag.is_some() {
-                // The answer's tag tells the leader to stop sending entries. A leader of an older
-                // release would count any answer as a sign of support.
+                // The tag on the reply makes the leader stop sending entries. An untagged leader
+                // gets no reply, because an older release would count any reply as support.
                 self.answer_stale(from, &message.payload);
             }
             return false;
         }
         if message.term == self.term() && self.names_other_leadership(provenance.tag) {
-            // The message is stale from now on, so the core answers it with the new term.
+            // This makes the message stale, so the core replies to it with the new term.
             self.become_follower(message.term + 1, None);
         }
         true
     }
 
-    /// Whether a leader's message shows that its log lacks a committed entry of this node.
+    /// Whether a leader's message shows that its log is missing an entry that this node has
+    /// committed.
     fn shows_fork(&self, message: &Message, provenance: &Provenance) -> bool {
         let (own, committed) = (self.history(), self.committed_point());
         let is_committed = |point: Point| point.entry.index <= committed.entry.index;
@@ -187,7 +199,8 @@ impl Core {
             }
     }
 
-    /// Records that the leader of `term` lacks a committed entry, and stops following it.
+    /// Records that the leader of `term` is missing a committed entry, and stops following that
+    /// leader.
     pub(crate) fn reject_leader(&mut self, leader: &NodeId, term: Term, provenance: &Provenance) {
         let fork = Fork { leader: leader.clone(), term, leadership: provenance.leadership() };
         if self.fork() != Some(&fork) {
@@ -197,18 +210,20 @@ impl Core {
         if self.leader() == Some(leader) {
             self.role = Role::Follower { leader: None };
         }
-        // A sole voter needs no acknowledgements, so it would go on as a second leader.
+        // A sole voter needs no acknowledgements, so it would otherwise continue as a second
+        // leader.
         if provenance.tag.is_some() && self.configuration().is_only_voter(&self.id) {
             self.set_removed(true);
         }
     }
 
-    /// Notes the leadership of a leader's message that the core has accepted.
+    /// Records the leadership id of the current term, from an accepted message of its leader.
     pub(super) fn note_leadership(&mut self, provenance: &Provenance) {
         self.forks.leadership.get_or_insert(provenance.leadership());
     }
 
-    /// Forgets the fork, because the current leader has all committed entries of this node.
+    /// Clears the recorded fork. Called once the current leader is known to have all of this node's
+    /// committed entries.
     pub(super) fn end_fork(&mut self) {
         self.forks.fork = None;
     }
@@ -219,7 +234,8 @@ mod tests {
     use super::super::{Configuration, Content, HardState, Head, Start};
     use super::*;
 
-    /// Voter `a` of three in term 3. Leadership `aa` has made entries 2 to 4, and 3 is committed.
+    /// Creates voter `a` of three, in term 3. Entries 2 to 4 have the leadership id `aa`, and the
+    /// commit index is 3.
     fn member() -> Core {
         let mut core = Core::new(Start {
             id: "a".to_owned(),

@@ -1,8 +1,8 @@
-//! Fuzz target: arbitrary messages from arbitrary senders, in any order.
+//! A fuzz target that feeds the Raft core arbitrary messages from arbitrary senders, in any order.
 //!
-//! Each step of the input is a message, a tick or a driver call. Like the driver, the target drops
-//! messages that [`Core::admit`] or [`Core::is_impossible`] rejects. The core must never panic or
-//! lose a committed entry.
+//! The input is decoded into a sequence of messages, ticks and other calls on the core. Like the
+//! real caller, the target drops the messages that [`Core::admit`] or [`Core::is_impossible`]
+//! rejects. The core must never panic or lose a committed entry.
 
 use super::{
     Configuration, Content, Core, EntryId, HardState, Head, HistoryTag, Message, NodeId, Payload,
@@ -66,7 +66,8 @@ impl RaftInput<'_> {
         (0..count).map(entry).collect()
     }
 
-    /// Leadership ids are 0 to 2, so that they often match.
+    /// Reads the tag and leadership ids of a message. The ids range from 0 to 2, so that they often
+    /// match.
     fn provenance(&mut self) -> Provenance {
         if !self.bool() {
             return Provenance::default();

@@ -1,12 +1,14 @@
-//! Records which leadership created each entry of a log.
+//! Records which leader created each entry of a log, even if a term was used twice.
 //!
 //! Raft assumes that a term and an index identify one entry. A node that is restored from a disk
 //! image has forgotten its votes, so it can help to elect a second leader for a term. Each leader
-//! therefore writes a random id into its no-op, and an entry is identified by a [`Point`]: its
-//! term, its index and that id.
+//! therefore writes a random *leadership id* into the no-op that begins its term, and an entry is
+//! identified by a [`Point`]: its term, its index and that id.
 //!
-//! A [`History`] stores one run of entries for each term. It outlives log compaction, so it can
-//! tell a member that is merely behind from one whose log has forked.
+//! A [`History`] stores the first point of each *run*, the consecutive entries of one term. For
+//! example, `2:a:2,3:b:10` means that entries 2 to 9 are from term 2 with id `a`, and the later
+//! ones from term 3 with id `b`. The history outlives log compaction, so it can distinguish a
+//! member that is merely behind from one whose log has forked.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,14 +16,14 @@ use std::sync::Arc;
 use super::flaw::{RaftBug, planted};
 use super::types::{EntryId, Index, Term};
 
-/// The random number that tells two leaderships of the same term apart.
+/// A random number that distinguishes two leaders of the same term.
 pub(crate) type LeadershipId = u64;
 
 /// The id of a leader that wrote an empty no-op, as releases up to 0.6.0 do.
 pub(crate) const NO_ID: LeadershipId = 0;
 
-/// How many compacted runs are remembered. Each takes about 25 bytes in every checkpoint record. A
-/// member that has missed more elections than this cannot be checked by its leadership id.
+/// How many compacted runs are remembered. Each occupies about 25 bytes in every checkpoint record.
+/// A member that has missed more elections than this cannot be checked by its leadership id.
 const COMPACTED_RUNS_MAX: usize = 256;
 
 /// Returns the body of a no-op.
@@ -34,7 +36,8 @@ pub(crate) fn leadership_in(noop_body: &[u8]) -> LeadershipId {
     noop_body.first_chunk().map_or(NO_ID, |bytes| LeadershipId::from_le_bytes(*bytes))
 }
 
-/// Identifies an entry even if its term was used twice. Its text is `TERM:ID:INDEX`.
+/// Identifies an entry even if its term was used twice. The text form is `TERM:ID:INDEX`, with the
+/// id in hexadecimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Point {
     pub(crate) entry: EntryId,
@@ -71,11 +74,13 @@ impl fmt::Display for Point {
     }
 }
 
-/// The leaderships of a log, up to its last entry. Its text lists the first point of each run.
+/// The terms and leadership ids of a log, up to its last entry. The text form lists the first point
+/// of each run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct History {
-    /// The first known point of each run, ascending in term and index. It is never empty, and has
-    /// no gaps. It is shared because the driver publishes a copy after every commit.
+    /// The first known point of each run, in ascending order of term and index. The list is never
+    /// empty and has no gaps. It is in an `Arc` because the history is cloned and published after
+    /// every commit.
     runs: Arc<Vec<Point>>,
     last: Index,
 }
@@ -87,13 +92,14 @@ impl Default for History {
 }
 
 impl History {
-    /// A history of which only the last entry's term is known.
+    /// Creates a history that knows only its last entry, without a leadership id.
     pub(crate) fn starting_at(last: EntryId) -> Self {
         Self { runs: Arc::new(vec![Point { entry: last, leadership: None }]), last: last.index }
     }
 
-    /// Parses the text of a history that ends at `last`. Returns `None` if the text does not reach
-    /// that term, which happens when an older release has applied entries without updating it.
+    /// Parses the text of a history that ends at `last`. Returns `None` if the text is malformed or
+    /// does not reach the term of `last`. The latter happens when an older release has applied
+    /// entries without updating the text.
     pub(crate) fn parse(text: &str, last: EntryId) -> Option<Self> {
         let runs: Vec<Point> = text.split(',').map(Point::parse).collect::<Option<_>>()?;
         let ascends =
@@ -103,8 +109,9 @@ impl History {
         (ascends && is_current).then(|| Self { runs: Arc::new(runs), last: last.index })
     }
 
-    /// The history of a log that begins after `start` and holds entries of these terms. `self` is
-    /// the history of the last checkpoint, which knows the compacted entries.
+    /// Returns the history of a log that begins after `start` and holds `entries`. `self` is the
+    /// history stored with the last checkpoint, which covers the compacted entries. It is discarded
+    /// if it does not contain `start`.
     pub(crate) fn continued_by(
         mut self,
         start: EntryId,
@@ -143,7 +150,8 @@ impl History {
         self.last = self.last.min(index);
     }
 
-    /// Forgets the oldest runs, if too many end before the log's `start`.
+    /// Forgets the oldest runs if more than `COMPACTED_RUNS_MAX` begin at or before the log's
+    /// `start`.
     pub(crate) fn trim(&mut self, start: Index) {
         let excess = self.runs_up_to(start).saturating_sub(COMPACTED_RUNS_MAX);
         if excess > 0 {
@@ -189,7 +197,7 @@ impl History {
     /// The last index that both logs are known to share; 0 if none is known.
     pub(crate) fn last_shared_with(&self, other: &Self) -> Index {
         let end = self.last.min(other.last);
-        // Two logs can only part where one of them ends or begins a run.
+        // Two logs can diverge only where one of them ends or begins a new run.
         let run_ends = self.runs.iter().chain(&*other.runs).map(|run| run.entry.index.max(1) - 1);
         let is_shared = |index: &Index| {
             self.point_at(*index).is_some_and(|point| other.contains(point) == Some(true))
@@ -197,12 +205,13 @@ impl History {
         run_ends.chain([end]).filter(is_shared).max().unwrap_or(0)
     }
 
-    /// Whether the entries after `index` are only the no-ops that begin leaderships.
+    /// Whether all entries after `index` are no-ops with which leaders began their terms.
     pub(crate) fn has_only_noops_after(&self, index: Index) -> bool {
         let later_runs = self.runs.len() - self.runs_up_to(index);
         self.point_at(index).is_some() && later_runs as u64 == self.last - index
     }
 
+    /// Counts the runs that begin at or before `index`.
     fn runs_up_to(&self, index: Index) -> usize {
         self.runs.partition_point(|run| run.entry.index <= index)
     }

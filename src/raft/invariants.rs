@@ -1,12 +1,12 @@
-//! Checks of the core's own bookkeeping, in debug builds.
+//! Debug assertions on the internal bookkeeping of the Raft core.
 //!
-//! They hold whatever peers send and whichever bug a test injects. The simulation checks the safety
-//! properties of the protocol.
+//! These invariants hold whatever peers send and whichever bug a test injects. The safety
+//! properties of the protocol itself are checked by the simulation.
 
 use super::core::Core;
 
 impl Core {
-    /// Runs before work is handed to the driver.
+    /// Runs in `take_ready`, before a batch of work is returned to the caller.
     pub(super) fn check_invariants(&self) {
         let ready = &self.ready;
         if !self.is_leader() {

@@ -1,9 +1,14 @@
-//! The bounds of the log and the term at each index, without the entry bodies.
+//! The Raft core's view of the log: its bounds and the term at each index, without entry bodies.
+//!
+//! The terms are stored in a `History`, together with the leadership ids that distinguish two
+//! leaders of the same term. A `History` also remembers compacted entries, so `LogTerms` adds the
+//! position at which the uncompacted log starts.
 
 use super::history::{History, LeadershipId, NO_ID, Point};
 use super::types::{EntryId, Index, Term};
 
-/// A history, and the point up to which its entries are compacted. The history covers `start`.
+/// A history, and the last entry of it that has been compacted. The history always includes
+/// `start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogTerms {
     /// The last compacted entry; index 0 if there is none.
@@ -34,7 +39,8 @@ impl LogTerms {
         self.history = history;
     }
 
-    /// Appends an entry and returns its ID. `leadership` is used only for the first of a term.
+    /// Appends an entry and returns its ID. `leadership` is used only for the first entry of a
+    /// term.
     pub(super) fn push(&mut self, term: Term, leadership: LeadershipId) -> EntryId {
         self.history.push(term, leadership)
     }
@@ -83,7 +89,7 @@ impl LogTerms {
         self.term_at(id.index) == Some(id.term)
     }
 
-    /// Like [`Self::holds`], but the entry must also belong to the same leadership.
+    /// Like [`Self::holds`], but the leadership id must also match.
     pub(super) fn holds_point(&self, point: Point) -> bool {
         self.holds(point.entry) && !self.history.lacks(point)
     }

@@ -1,5 +1,13 @@
-//! Single-server membership changes and leadership transfer (thesis, 3.10 and chapter 4). Includes
-//! the correction of 2015: a leader commits an entry of its own term before any change.
+//! Cluster bootstrap, membership changes and leadership transfer (Ongaro's Raft thesis, 3.10 and
+//! chapter 4).
+//!
+//! Each change adds or removes at most one voter, so that the majorities of the old and the new
+//! configuration overlap, and only one change may be uncommitted at a time. Following the 2015
+//! correction to the thesis, a leader must also commit an entry of its own term before it proposes
+//! any change.
+//!
+//! To transfer leadership, the leader stops accepting proposals, waits until the target has its
+//! whole log, and then sends the target `TimeoutNow`.
 
 use super::configuration::Configuration;
 use super::core::{Core, LeaderTransfer, Refusal};
@@ -65,7 +73,8 @@ impl Core {
     pub(super) fn tick_transfer(&mut self) {
         let Some(transfer) = &mut self.transfer else { return };
         transfer.ticks += 1;
-        // The message may be lost, and a node that has just started ignores it for a moment.
+        // Resend `TimeoutNow` after each heartbeat interval, because the message may be lost, and
+        // because a node that has just started briefly ignores it.
         transfer.is_asked &= transfer.ticks % self.heartbeat_ticks != 0;
         let (is_late, to) = (transfer.ticks >= self.election_ticks, transfer.to.clone());
         if is_late || !self.configuration().is_voter(&to) {

@@ -1,8 +1,12 @@
-//! The messages between nodes (Raft paper, figure 2, plus the additions of the thesis).
+//! The Raft messages that nodes exchange (Raft paper, figure 2, plus the additions of Ongaro's
+//! thesis).
 //!
-//! Messages carry no entry bodies. The sending driver attaches them to a [`Payload::Append`], and
-//! the receiving driver keeps them until the core accepts or rejects the entries. Messages may be
-//! lost, duplicated, delayed and reordered. Safety never depends on a reply.
+//! These types carry no entry bodies. The driver (the code that performs I/O for the Raft core)
+//! attaches the bodies to a [`Payload::Append`] when sending, and the receiving driver keeps them
+//! until its core accepts or rejects the entries.
+//!
+//! Messages may be lost, duplicated, delayed and reordered. Safety never depends on the arrival of
+//! a reply.
 
 use super::configuration::Configuration;
 use super::types::{EntryId, EntryKind, Index, Term};
@@ -86,12 +90,12 @@ pub enum Payload {
     },
     /// Offers a snapshot, because the entries that the receiver needs are compacted.
     Snapshot {
-        /// The last entry it covers.
+        /// The last entry that the snapshot covers.
         last: EntryId,
         /// The configuration as of `last`.
         configuration: Configuration,
     },
-    /// Transfers leadership by asking the receiver to campaign at once (thesis, 3.10).
+    /// Transfers leadership by asking the receiver to campaign immediately (thesis, 3.10).
     TimeoutNow,
 }
 

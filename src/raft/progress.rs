@@ -1,7 +1,11 @@
 //! The leader's replication state for each peer.
 //!
-//! At most one append is in flight to a peer. The next append takes the entries proposed in the
-//! meantime. So a slow peer or link causes larger appends, never a queue.
+//! The leader first probes for the point up to which a peer's log matches its own, and then
+//! replicates from there, or sends a snapshot if the required entries are compacted. `replication`
+//! updates this state from the peer's replies, which may be delayed or duplicated.
+//!
+//! At most one append is in flight to a peer, and the next append carries all entries proposed in
+//! the meantime. A slow peer or link therefore causes larger appends instead of a queue.
 
 use super::flaw::{RaftBug, planted};
 use super::types::Index;
@@ -11,7 +15,8 @@ use super::types::Index;
 pub(super) struct PeerProgress {
     /// The peer's log is durable and matches this log up to this index.
     pub(super) matched: Index,
-    /// The last entry that the peer has reported of an append in flight. It may not be durable.
+    /// The last entry of the append in flight that the peer reports to have received; 0 if none. It
+    /// may not be durable yet.
     pub(super) received: Index,
     /// The first entry to send next.
     pub(super) next: Index,
@@ -20,11 +25,13 @@ pub(super) struct PeerProgress {
     pub(super) in_flight: Option<InflightAppend>,
     /// Ticks since the peer's last reply.
     pub(super) silent_ticks: u32,
-    /// The latest round that the peer has answered.
+    /// The latest heartbeat round that the peer has answered.
     pub(super) round: u64,
-    /// The leader's round when `matched` last rose. An answer to a later round is newer than that.
+    /// The leader's heartbeat round when `matched` last increased. A reply to a later round was
+    /// sent after that acknowledgement, so it cannot be a delayed older reply.
     pub(super) matched_round: u64,
-    /// Ticks for which the peer is still reported to have lost acknowledged entries.
+    /// For how many more ticks `Core::is_forgetful` reports that the peer has lost acknowledged
+    /// entries.
     pub(super) lost_log_ticks: u32,
 }
 
@@ -47,7 +54,8 @@ pub(super) struct InflightAppend {
 
 impl InflightAppend {
     /// Whether a reply belongs to this append. A reply that only confirms `prev` may belong to the
-    /// previous one. Accepting it would cause an endless chain of duplicate appends and replies.
+    /// previous append, and accepting it would cause an endless chain of duplicate appends and
+    /// replies.
     fn is_answered_by(&self, matched: Index) -> bool {
         matched > self.prev || (matched == self.prev && self.last == self.prev)
     }
@@ -119,7 +127,7 @@ impl PeerProgress {
         }
     }
 
-    /// Starts anew with a peer that has lost acknowledged entries. Its log may match up to
+    /// Resets the state of a peer that has lost acknowledged entries. Its log may still match up to
     /// `common`.
     pub(super) fn start_over(&mut self, common: Index, lost_log_ticks: u32) {
         let mode = if self.mode == ReplicationMode::Snapshot {

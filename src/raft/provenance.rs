@@ -1,6 +1,11 @@
-//! The leadership ids that travel with a message.
+//! The information that accompanies a Raft message so that the receiver can detect a forked log.
 //!
-//! They are no part of [`super::Message`], whose fields and wire format are released.
+//! After a disk is restored from an image, two leaders can have the same term. Each leader
+//! therefore has a random *leadership id* (see `history`). The types here carry those ids and the
+//! sender's last committed entry, and `forks` evaluates them.
+//!
+//! They are not part of [`super::Message`], because its fields and wire format are released and
+//! cannot change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,19 +14,20 @@ use super::history::{History, LeadershipId, NO_ID, Point};
 use super::message::Head;
 use super::types::{EntryId, Index};
 
-/// What the sender of a message says about its history.
+/// A summary of the sender's log history, attached to every message.
 ///
-/// The text consists of words such as `c=7:5f0c:120`. Unknown words are ignored, so that later
-/// releases can add some. The type is public only because the transport's traits mention it.
+/// The text form consists of words such as `c=7:5f0c:120`. Unknown words are ignored, so that later
+/// releases can add more. The type is public only because the transport's traits mention it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryTag {
     /// The sender's last committed entry.
     pub(super) committed: Point,
-    /// The leadership of the message's term, if the sender knows it.
+    /// The leadership id of the message's term, if the sender knows it.
     pub(super) leadership: Option<LeadershipId>,
-    /// In an append: the leadership of the entry before the first.
+    /// In an append: the leadership id of the entry that precedes the appended entries.
     pub(super) prev: Option<LeadershipId>,
-    /// From a leader: a committed entry of the receiver that the leader's log lacks.
+    /// From a leader: an entry that the receiver has committed, but that is not in the leader's
+    /// log.
     pub(super) lacks: Option<Point>,
 }
 
@@ -59,7 +65,7 @@ impl fmt::Display for HistoryTag {
 pub(crate) struct Provenance {
     /// `None` if the sender runs an older release.
     pub(crate) tag: Option<HistoryTag>,
-    /// The ids in the no-ops of an append, by index.
+    /// The leadership ids in the no-ops of an append, by index.
     pub(crate) noops: BTreeMap<Index, LeadershipId>,
     /// The history of a snapshot.
     pub(crate) snapshot: Option<History>,
@@ -70,7 +76,7 @@ impl Provenance {
         Point { entry: prev, leadership: self.tag.and_then(|tag| tag.prev) }
     }
 
-    /// The point of each entry of an append.
+    /// Returns the term, index and leadership id of each entry of an append.
     pub(super) fn points(&self, prev: EntryId, entries: &[Head]) -> Vec<Point> {
         let mut point = self.prev_point(prev);
         let next = |head: &Head| {
@@ -88,7 +94,8 @@ impl Provenance {
         self.snapshot.clone().unwrap_or_else(|| History::starting_at(last))
     }
 
-    /// The leadership of a leader that has sent the message.
+    /// The leadership id of the sender, for a message from a leader. `NO_ID` if the sender did not
+    /// specify one.
     pub(super) fn leadership(&self) -> LeadershipId {
         self.tag.and_then(|tag| tag.leadership).unwrap_or(NO_ID)
     }

@@ -1,8 +1,12 @@
-//! Linearizable reads without a log entry (thesis, 6.4).
+//! Linearizable reads without a log entry: the ReadIndex protocol (Ongaro's Raft thesis, 6.4).
 //!
-//! A read records the commit index. It may be served at that index once a majority has answered a
-//! later heartbeat round. All reads that arrive during a round share the next one. Round numbers
-//! are never reused, so a late reply cannot confirm a newer read.
+//! A leader may have been deposed without knowing it, so it must confirm its leadership before it
+//! serves a read. The leader records its commit index when the read arrives, and releases the read
+//! once a majority has answered a heartbeat round that began later. The caller then waits until
+//! that index is applied.
+//!
+//! All reads that arrive during one round share the next round. Round numbers are never reused, so
+//! a late reply cannot confirm a newer read.
 
 use std::collections::VecDeque;
 
@@ -18,9 +22,9 @@ pub(super) struct PendingReads {
     round: u64,
     /// The last round that a majority has answered.
     confirmed: u64,
-    /// Reads that wait for an entry of this term to be committed.
+    /// The names of the reads that wait for an entry of this term to be committed.
     early: Vec<u64>,
-    /// Each read's name, read index and required round, by ascending round.
+    /// The reads that wait for a round: name, read index and required round, by ascending round.
     noted: VecDeque<(u64, Index, u64)>,
 }
 
@@ -57,7 +61,8 @@ impl Core {
         self.reads.noted.push_back((name, self.commit, self.reads.round + later));
     }
 
-    /// Gives the early reads their index once the commit index is known (thesis, 6.4, step 1).
+    /// Assigns a read index to the reads that arrived before the leader knew the commit index
+    /// (thesis, 6.4, step 1).
     pub(super) fn register_early_reads(&mut self) {
         if self.is_established() {
             for name in std::mem::take(&mut self.reads.early) {
@@ -66,8 +71,9 @@ impl Core {
         }
     }
 
-    /// Starts a round if reads are waiting and none is in progress. Rounds are very frequent, so it
-    /// asks only enough voters for a majority, preferring those that replied most recently.
+    /// Starts a round if reads are waiting and no round is in progress. Such rounds are very
+    /// frequent, so heartbeats go only to as many voters as a majority needs, preferring those that
+    /// replied most recently.
     pub(super) fn start_round_if_due(&mut self) {
         if self.reads.noted.is_empty() || self.reads.confirmed < self.reads.round {
             return;
@@ -82,7 +88,8 @@ impl Core {
         self.send_heartbeats(chosen);
     }
 
-    /// Asks all peers if reads are still waiting for a round at the next tick.
+    /// Called on each tick. If reads are still waiting for a round, starts a new round with all
+    /// peers.
     pub(super) fn widen_round(&mut self) {
         if !self.reads.noted.is_empty() && self.reads.confirmed < self.reads.round {
             self.start_round();

@@ -1,4 +1,8 @@
-//! The work that the core hands to its driver, as plain data.
+//! The work that the Raft core hands to its driver, as plain data.
+//!
+//! The core performs no I/O. Its caller, the driver, collects a `Ready` with `Core::take_ready`,
+//! and saves, sends and applies what it contains. The `raft` module comment specifies the required
+//! order.
 
 use super::configuration::Configuration;
 use super::message::Message;
@@ -26,7 +30,7 @@ pub struct Ready {
     pub messages: Vec<(NodeId, Message)>,
     /// Appends to send now, each with as many entries as fit into one message.
     pub appends: Vec<Append>,
-    /// Members that need a snapshot because the entries that they lack are compacted.
+    /// Members that need a snapshot because the entries that they are missing have been compacted.
     pub snapshots: Vec<NodeId>,
     /// Confirmed reads as name and read index. Serve each once its index is applied.
     pub reads: Vec<(u64, Index)>,
@@ -41,13 +45,13 @@ pub struct Append {
     pub to: NodeId,
     /// The leader's term.
     pub term: u64,
-    /// The entry before the first.
+    /// The entry that precedes the first entry to send.
     pub prev: EntryId,
     /// The last entry that may be sent; `prev.index` for a probe without entries.
     pub last: Index,
     /// The leader's commit index.
     pub commit: Index,
-    /// The round that the answer confirms.
+    /// The heartbeat round that the reply will confirm.
     pub round: u64,
 }
 
@@ -61,7 +65,7 @@ pub struct Install {
 }
 
 impl Ready {
-    /// Whether anything in it has to reach the disk.
+    /// Whether this batch contains anything that must be written to disk.
     pub fn has_to_be_saved(&self) -> bool {
         self.hard_state.is_some() || self.install.is_some() || !self.entries.is_empty()
     }

@@ -1,4 +1,15 @@
-//! Log replication, commitment (Raft paper, sections 5.3 and 5.4) and snapshots (thesis, 5).
+//! Log replication and commitment (Raft paper, sections 5.3 and 5.4), and snapshots (Ongaro's
+//! thesis, chapter 5), for both the leader and its followers.
+//!
+//! The leader schedules at most one append or snapshot for each peer at a time, and advances the
+//! commit index as acknowledgements arrive. A follower acknowledges entries only once they are
+//! durable. The code differs from textbook Raft in three ways:
+//!
+//! * No node's commit index passes the end of its own durable log.
+//! * Two entries match only if their leadership ids match as well as their terms. These random ids
+//!   distinguish two leaders of the same term (see `history`).
+//! * If a peer turns out to have lost entries that it acknowledged, the leader resets its progress
+//!   and sends them again.
 
 use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
@@ -93,7 +104,8 @@ impl Core {
         }
     }
 
-    /// Appends that have not been answered for an election timeout are sent again.
+    /// Gives up on appends that have been unanswered for an election timeout, so that `replicate`
+    /// sends them again.
     pub(super) fn resend_overdue(&mut self) {
         for progress in self.peers.values_mut() {
             if progress.in_flight.is_some_and(|sent| sent.ticks >= self.election_ticks) {
@@ -114,7 +126,8 @@ impl Core {
         let start = self.log.start().index;
         self.note_commit(commit, prev);
         if prev.index > start && !self.log.holds_point(provenance.prev_point(prev)) {
-            // If another leadership has used the same term here, none of its entries can match.
+            // If the term matches but the leadership id does not, no entry of that term can match,
+            // so the hint skips the whole term.
             let term = prev.term.saturating_sub(self.log.holds(prev).into());
             let hint = self.log.last_common(prev.index - 1, term);
             self.send(from, Payload::Refused { prev: prev.index, hint, round });
@@ -159,6 +172,8 @@ impl Core {
         self.commit = self.commit.max(self.followed().min(durable));
     }
 
+    /// The leader's commit index, limited to the part of the log that is known to match the
+    /// leader's.
     fn followed(&self) -> Index {
         self.leader_commit.min(self.agreed)
     }
@@ -191,7 +206,8 @@ impl Core {
         }
         progress.reported(matched, last, timeout);
         if progress.mode == ReplicationMode::Snapshot && self.log.term_at(last).is_some() {
-            // The peer may have got a database in another way. If the snapshot fails, probe there.
+            // The peer may have obtained a database by other means. If the snapshot fails, the next
+            // probe starts at the end of the peer's log.
             progress.next = progress.next.max(last + 1);
         }
         self.note_missing_entry(from, last.saturating_add(1), last, round);
@@ -218,19 +234,21 @@ impl Core {
         let Some(progress) = self.peers.get_mut(from) else { return };
         progress.note_reply(round);
         let common = self.log.last_common(hint.index, hint.term).index;
-        // A hint before the log's start must be kept, so that the peer gets a snapshot.
+        // A hint before the log's start is used unchanged, so that the peer gets a snapshot.
         let common = if hint.index < self.log.start().index { hint.index } else { common };
         progress.refused(prev, common);
         self.note_missing_entry(from, prev, common, round);
         self.confirm_reads();
     }
 
-    /// Handles an answer to `round` that shows that a peer lacks the entry `lacked`. If the peer
-    /// had acknowledged that entry before the round began, its disk has lost it.
+    /// Handles a reply to `round` which shows that a peer does not have the entry `missing`. If the
+    /// peer had acknowledged that entry before the round began, its disk has lost the entry, and
+    /// replication restarts from `common`.
     fn note_missing_entry(&mut self, from: &NodeId, lacked: Index, common: Index, round: u64) {
         let Some(progress) = self.peers.get_mut(from) else { return };
         let is_lost = (1..=progress.matched).contains(&lacked) && round > progress.matched_round;
-        // The next append must name every commit that rests on the lost entries.
+        // Wait while a promised commit (`released`) depends on the lost entries, because the next
+        // append must carry a commit index that covers it.
         let is_counted_on = self.commit < self.released.min(progress.matched);
         if is_lost && !is_counted_on && !planted(RaftBug::LossNotBelieved) {
             progress.start_over(common.min(lacked - 1), self.election_ticks);
@@ -294,7 +312,7 @@ impl Core {
     }
 
     /// Commits the last entry that a majority holds, if it is of this term (Raft paper, section
-    /// 5.4.2). This node must hold the entry too, or it could not apply it.
+    /// 5.4.2). The entry must also be durable on this node, which could not apply it otherwise.
     pub(super) fn advance_commit(&mut self) {
         let skips_sync = planted(RaftBug::CountsItselfUnsynced);
         let own = if skips_sync { self.log.last().index } else { self.saved };
@@ -327,7 +345,8 @@ impl Core {
         held.max(self.commit)
     }
 
-    /// The last entry that a majority holds when this node holds `own`; 0 on a follower.
+    /// Returns the last index that a majority holds, assuming that this node holds the entries up
+    /// to `local`. Returns 0 on a follower.
     fn held_by_majority(&self, own: Index) -> Index {
         if !self.is_leader() {
             return 0;

@@ -1,9 +1,12 @@
 //! Predicts whether a set of voters can elect a leader.
 //!
-//! In a healthy cluster any majority can. After a disk was restored from an image, a majority may
-//! refuse each other's votes for good. `/readyz`, `doctor` and `takeover` use this prediction to
-//! tell that from an election that is merely slow. It must follow the rules in `election`, `doubt`
-//! and `forks`, and the simulation checks that it does.
+//! In a healthy cluster any majority can. After a disk was restored from an image, however, the
+//! members of a majority may permanently refuse to vote for each other. `/readyz`, `doctor` and
+//! `takeover` use this prediction to distinguish such a stalemate from an election that is merely
+//! slow.
+//!
+//! The prediction must mirror the voting rules in `election`, `log_loss` and `forks`, and the
+//! simulation checks that it does.
 
 use super::core::Core;
 use super::history::{History, Point};
@@ -16,7 +19,7 @@ pub(crate) struct LogSummary {
     pub(crate) committed: Point,
     /// The highest commit index that a leader has announced to the node.
     pub(crate) announced_index: Index,
-    /// The last announced commit whose term is known too.
+    /// The last entry announced as committed whose term is also known.
     pub(crate) announced_entry: EntryId,
 }
 
@@ -27,7 +30,8 @@ impl LogSummary {
         Self { history, committed, ..Self::default() }
     }
 
-    /// Whether each log lacks a committed entry of the other, so that neither is merely behind.
+    /// Whether each log is missing a committed entry of the other, so that neither is merely
+    /// behind.
     pub(crate) fn has_forked_from(&self, other: &Self) -> bool {
         self.history.lacks(other.committed) && other.history.lacks(self.committed)
     }
@@ -45,11 +49,13 @@ impl LogSummary {
 #[derive(Clone, Debug)]
 pub(crate) struct Elector {
     pub(crate) log: LogSummary,
+    /// Whether the voter may have lost entries. Such a voter supports only the newest log.
     pub(crate) is_in_doubt: bool,
 }
 
 impl Elector {
-    /// Whether this one of `electors` can get the votes of a majority of all `voters`.
+    /// Whether this voter can win an election. `electors` are the voters that take part, including
+    /// this one, and `voters` is the total number of voters in the cluster.
     pub(crate) fn can_win(&self, electors: &[Self], voters: usize) -> bool {
         let last = self.log.history.last();
         let is_newest = electors.iter().all(|other| other.log.history.last() <= last);

@@ -21,11 +21,13 @@ pub struct HardState {
     pub vote: Option<NodeId>,
 }
 
-/// The vote of a node in doubt. No node has this name, so an older release grants no vote either.
+/// The vote that is stored by a node that may have lost entries or its vote. No node has this name,
+/// so an older release that reads it grants no vote in that term either.
 const UNKNOWN_VOTE: &str = "?";
 
 impl HardState {
-    /// The state of a node that may have lost entries or a vote; see `doubt`.
+    /// Returns the state of a node that may have lost entries or its vote, and therefore distrusts
+    /// its log; see `log_loss`.
     pub(crate) fn in_doubt(term: Term) -> Self {
         Self { term, vote: Some(UNKNOWN_VOTE.to_owned()) }
     }
@@ -40,7 +42,7 @@ impl HardState {
 pub struct EntryId {
     /// The term of the leader that proposed it.
     pub term: Term,
-    /// Its position.
+    /// The entry's position in the log.
     pub index: Index,
 }
 
@@ -48,7 +50,7 @@ pub struct EntryId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     /// A leader's first entry, through which it learns the commit index (thesis, 6.4). Its body
-    /// holds the random id of the leadership.
+    /// holds the leadership id, a random number that distinguishes two leaders of the same term.
     Noop,
     /// A command for the state machine.
     Command,

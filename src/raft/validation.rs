@@ -1,8 +1,9 @@
-//! Detects messages that no correct member can send.
+//! Detects Raft messages that no correct member can send.
 //!
-//! The core trusts its peers. It treats a message that contradicts a committed entry or the known
+//! The core trusts its peers: it treats a message that contradicts a committed entry or the known
 //! leader as a protocol bug, and panics. An impostor or a manually restored data directory can also
-//! cause such a message, so the driver checks here first.
+//! cause such a message, so the caller checks every message with `Core::is_impossible` before
+//! passing it to the core.
 
 use super::core::Core;
 use super::message::{Head, Message, Payload};
@@ -12,7 +13,8 @@ use super::types::{EntryId, Index, NodeId, Term};
 /// one message could use up all terms and prevent further elections.
 const TERMS_AHEAD_MAX: Term = 1 << 32;
 
-/// The highest term that a new node accepts. It may join a cluster of any age.
+/// The highest term that a new node accepts. `TERMS_AHEAD_MAX` does not apply to a new node,
+/// because it may join a cluster of any age.
 const TERM_MAX: Term = 1 << 62;
 
 /// The highest index accepted: 146,000 years at a million entries a second.
@@ -61,7 +63,8 @@ impl Core {
     }
 }
 
-/// Whether a log can have these entries in a row, sent by the leader of `term`.
+/// Whether the leader of `term` can have sent these entries: `prev` has a plausible index, and the
+/// terms never decrease and do not exceed `term`.
 pub(super) fn is_in_order(prev: EntryId, entries: &[Head], term: Term) -> bool {
     let terms = entries.iter().map(|head| head.term);
     prev.index <= INDEX_MAX && std::iter::once(prev.term).chain(terms).chain([term]).is_sorted()
@@ -100,7 +103,8 @@ mod tests {
         Payload::Snapshot { last, configuration: Configuration::default() }
     }
 
-    /// Checks the verdict on each message and passes the possible ones to the core.
+    /// Checks `is_impossible` for each `(sender, term, payload, expected)`, and passes the possible
+    /// messages to the core.
     fn check(core: &mut Core, said: Vec<(&str, Term, Payload, bool)>) {
         for (from, term, payload, is_impossible) in said {
             let message = Message { term, payload };

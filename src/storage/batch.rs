@@ -1,7 +1,8 @@
-//! Records waiting for the next sync.
+//! Buffers the log records that are waiting for the next sync.
 //!
-//! Headers and small bodies are copied into one reused buffer and written together. Large bodies
-//! are shared and written without a copy. The caller supplies the file and the offset.
+//! `Log` adds records to a `RecordBatch`, and later writes the batch at an offset in the active
+//! segment. Headers and small bodies are copied into one reused buffer, so that a typical batch
+//! needs a single write. Large bodies are held by reference and written without a copy.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -15,11 +16,11 @@ use crate::raft::EntryId;
 /// Bodies of at least this size are not copied. Below it, a copy is cheaper than an extra write.
 const SHARED_BYTES_MIN: usize = 256 << 10;
 
-/// Bytes written between two syncs of a large batch. The slowest disks take about a second for
-/// this, so the caller can distinguish a slow disk from a stalled one.
+/// How many bytes of a large batch are written between two syncs. The slowest disks need about a
+/// second for this, so the caller can distinguish a slow disk from a stalled one.
 const STEP_BYTES: usize = 16 << 20;
 
-/// The buffer capacity kept between batches. It fits a busy node's batch.
+/// The buffer capacity that is kept between batches, enough for a typical batch of a busy node.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
 /// Why a batch was not written.
@@ -78,7 +79,7 @@ impl RecordBatch {
         self.chain = header.checksum;
     }
 
-    /// Adds a record, sharing its body if it is long.
+    /// Adds a record. A large body is held by reference instead of being copied.
     pub(super) fn push_shared(
         &mut self,
         kind: Kind,
@@ -132,7 +133,7 @@ impl RecordBatch {
         self.buffer.len() as u64 + self.shared_bytes
     }
 
-    /// Checksum of the last record, which is `before` when the batch is empty.
+    /// Returns the checksum of the last record, or `before` if the batch is empty.
     pub(super) const fn chain(&self, before: u32) -> u32 {
         if self.is_empty() { before } else { self.chain }
     }

@@ -1,7 +1,10 @@
-//! Detached bodies: files too large for the log, named by the SHA-256 of their contents.
+//! Stores *detached bodies*: payloads that are too large for the Raft log, such as an uploaded
+//! database. Each is a file named by the SHA-256 of its contents, and a log entry refers to it by
+//! that name.
 //!
-//! A node may append an entry only if it holds the body that the entry refers to. So a body gets
-//! its name only when it is complete and synced. The caller tracks which bodies are needed.
+//! A node may append such an entry only if it holds the body. A body is therefore written under a
+//! temporary name (`Staging`), and gets its final name only when it is complete and synced. This
+//! module does not know which bodies are still needed; the caller tracks that.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -24,16 +27,16 @@ const READ_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub struct Bodies {
     folder: PathBuf,
-    /// Number of the next unfinished file.
+    /// The number for the name of the next temporary file.
     next: Arc<AtomicU64>,
 }
 
 /// A complete and synced body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
-    /// Its name: 64 lower-case hexadecimal digits.
+    /// The body's name: its SHA-256 as 64 lower-case hexadecimal digits.
     pub sha256: String,
-    /// Its length.
+    /// The body's length.
     pub bytes: u64,
     /// The path of its file.
     pub path: PathBuf,
@@ -57,7 +60,7 @@ impl Bodies {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let path = self.folder.join(format!("incoming-{number}.{}", durable::TEMPORARY));
             let file = match OpenOptions::new().write(true).create_new(true).open(&path) {
-                // Left by a crash, and not swept away yet.
+                // A crash left this file behind, and `sweep` has not removed it yet.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
                 created => created.map_err(|error| durable::at(&path, &error))?,
             };
@@ -72,7 +75,8 @@ impl Bodies {
         fs::is_file(&path).then_some(path)
     }
 
-    /// Reads a whole body and returns whether it can be read and still matches its name.
+    /// Verifies a body. Returns false if the device cannot read it, or if its contents no longer
+    /// match its name.
     pub fn is_whole(&self, sha256: &str) -> io::Result<bool> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         match File::open(&path).and_then(|mut file| sha256_of(&mut file)) {
@@ -84,7 +88,8 @@ impl Bodies {
     /// Moves a body to `to`, which must be on the same file system.
     ///
     /// # Errors
-    /// `NotFound` if the body does not exist. It stays in place unless a directory sync failed.
+    /// `NotFound` if the body does not exist. After an error the body is still in place, unless
+    /// only a directory sync failed.
     pub fn take(&self, sha256: &str, to: &Path) -> io::Result<()> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         durable::rename(&path, to)?;
@@ -133,7 +138,8 @@ pub(crate) fn sha256_of(source: &mut dyn Read) -> io::Result<String> {
     Ok(hex::encode(&hash.finalize()))
 }
 
-/// Whether `name` is a hash. Names come from clients and peers, so no other may become a path.
+/// Whether `name` is a valid SHA-256. Names come from clients and peers, so nothing else may be
+/// used in a path.
 fn is_name(name: &str) -> bool {
     hex::sha256(name).is_some()
 }
@@ -165,8 +171,9 @@ impl Staging {
         self.file.sync_all().map_err(|error| durable::at(&self.path, &error))
     }
 
-    /// Starts a background sync. It first waits for the previous one, so at most two intervals
-    /// between calls are unsynced. The next call or [`Staging::finish`] returns a sync's error.
+    /// Starts a sync in the background, after waiting for the previous one. At most the data of the
+    /// last two intervals between calls is therefore unsynced. If the sync fails, the next call or
+    /// [`Staging::finish`] returns the error.
     pub fn sync_behind(&mut self) -> io::Result<()> {
         self.await_sync()?;
         let file = self.file.try_clone().map_err(|error| durable::at(&self.path, &error))?;
@@ -180,7 +187,7 @@ impl Staging {
         synced.map_err(|error| durable::at(&self.path, &error))
     }
 
-    /// The name that the body would get now.
+    /// The SHA-256 of the bytes written so far.
     pub fn sha256(&self) -> String {
         hex::encode(&self.hash.clone().finalize())
     }
@@ -197,8 +204,9 @@ impl Staging {
         Ok(Body { sha256, bytes: self.bytes, path })
     }
 
-    /// Syncs the body under its temporary name, so the caller owns the file even if another body
-    /// has the same contents. An error removes the file. After a crash, the next start does.
+    /// Syncs the body but keeps its temporary name, so that the caller owns the file even if
+    /// another body has the same contents. The file is removed after an error, or by the next
+    /// startup after a crash.
     pub fn finish_apart(mut self) -> io::Result<Body> {
         self.await_sync()?;
         self.sync()?;
@@ -224,7 +232,7 @@ impl Write for Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         if !self.is_named {
-            // If it cannot be removed now, the next start's sweep does it.
+            // If this fails, `sweep` removes the file at the next startup.
             fs::remove_file(&self.path).ok();
         }
     }

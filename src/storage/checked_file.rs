@@ -1,7 +1,12 @@
-//! A temporary file that has a checksum for each block, and checks it at each read.
+//! A temporary file that keeps a checksum for each block, and verifies it on every read.
 //!
-//! The checksums come from the written bytes, and live outside the file. So a lost or misplaced
-//! write fails too. Those of a large file go into a second such file, which bounds the memory.
+//! Data such as a staged backup or SQLite's temporary tables passes through temporary files. If a
+//! failing disk altered such a file unnoticed, the damage would end up in a backup or in the
+//! database. With a `CheckedFile`, the read fails instead.
+//!
+//! The checksums are computed from the bytes being written and are stored outside the file, so a
+//! lost or misplaced write is detected too. The first checksums are kept in memory. The rest go
+//! into a second checked file, which bounds the memory use.
 
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -13,18 +18,20 @@ use super::pacing::WriteBehind;
 use crate::os;
 use crate::os::fs::{self, File};
 
-/// The usual size of a page, and of a block of the file system.
+/// The usual size of a database page and of a file system block.
 const BLOCK_BYTES: usize = 4096;
 const BLOCK_LENGTH: u64 = BLOCK_BYTES as u64;
 
-/// These take 128 KiB and cover 128 MiB. The unit tests need a second file sooner.
+/// How many checksums are kept in memory. They occupy 128 KiB and cover 128 MiB. Unit tests use a
+/// small number so that they exercise the second file.
 const SUMS_IN_MEMORY: usize = if cfg!(test) { 8 } else { 32 << 10 };
 const SUM_LENGTH: u64 = size_of::<u32>() as u64;
 
-/// A whole file is read in pieces of this size, which need few system calls.
+/// `verify` reads the file in chunks of this size, to reduce the number of system calls.
 const PIECE_BYTES: usize = 64 * BLOCK_BYTES;
 
-/// A file grows by this many bytes between two checks that it leaves room for writes.
+/// Each time a file grows by this many bytes, it checks that it leaves enough free space for writes
+/// to the database.
 const CHECK_ROOM_EVERY: u64 = 256 << 10;
 
 /// The unit of `st_blocks` (stat(2)).
@@ -33,7 +40,7 @@ const SECTOR_LENGTH: u64 = 512;
 /// A device and an inode.
 type FileId = (u64, u64);
 
-/// The files that have a name.
+/// The registry of named files, in which `CheckedFile::find` looks them up.
 static NAMED: Mutex<Vec<(FileId, Weak<Mutex<CheckedBlocks>>)>> = Mutex::new(Vec::new());
 
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +49,7 @@ static NAMED: Mutex<Vec<(FileId, Weak<Mutex<CheckedBlocks>>)>> = Mutex::new(Vec:
 )]
 pub(crate) struct TemporaryDamage(pub(crate) PathBuf);
 
-/// Clones share the file.
+/// A handle to a checksummed temporary file. Clones share the file.
 #[derive(Clone, Debug)]
 pub(crate) struct CheckedFile(Arc<Mutex<CheckedBlocks>>);
 
@@ -59,10 +66,12 @@ struct CheckedBlocks {
     folder: PathBuf,
     length: u64,
     sums: Vec<u32>,
+    /// The checksums of the blocks beyond the first `SUMS_IN_MEMORY`.
     further_sums: Option<Box<Self>>,
-    /// The block of which a part was used last, and its number.
+    /// A cache of the last block that was partly read or written: its number and its contents.
     partial: Option<(u64, Vec<u8>)>,
-    /// `None` for an unnamed file, which is often closed before it reaches the device.
+    /// Paces the writeback to a slow device. `None` for an unnamed file, which is often closed
+    /// before its data reaches the device.
     behind: Option<WriteBehind>,
 }
 
@@ -72,17 +81,19 @@ impl CheckedFile {
         Ok(Self(Arc::new(Mutex::new(CheckedBlocks::unnamed(folder)?))))
     }
 
-    /// Creates a file that [`Self::find`] finds while a clone exists. The caller removes it.
+    /// Creates a named file, which [`Self::find`] can look up as long as a handle exists. The
+    /// caller must remove the file.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         Self::named(CheckedBlocks::create(path, true)?)
     }
 
-    /// Like [`Self::create`], but empties a file that exists.
+    /// Like [`Self::create`], but truncates an existing file instead of failing.
     pub(crate) fn rewrite(path: &Path) -> io::Result<Self> {
         Self::named(CheckedBlocks::create(path, false)?)
     }
 
-    /// Takes the checksums from a file that SQLite has just written.
+    /// Opens a file that SQLite has just written, and computes the checksums from its current
+    /// contents.
     pub(crate) fn adopt(path: &Path) -> io::Result<Self> {
         let mut blocks = CheckedBlocks::of(File::open(path)?, path);
         blocks.length = blocks.file.metadata()?.len();
@@ -108,7 +119,7 @@ impl CheckedFile {
         os::lock(&NAMED).iter().rfind(|(other, _)| *other == id)?.1.upgrade().map(Self)
     }
 
-    /// Hides it from [`Self::find`], so SQLite opens it as an ordinary file.
+    /// Hides the file from [`Self::find`], so that SQLite opens it as an ordinary file.
     pub(crate) fn release(&self) {
         os::lock(&NAMED).retain(|(_, other)| other.as_ptr() != Arc::as_ptr(&self.0));
     }
@@ -125,7 +136,7 @@ impl CheckedFile {
         os::lock(&self.0).length
     }
 
-    /// The space that it takes. Gaps take none.
+    /// The disk space that the file occupies, which excludes holes.
     pub(crate) fn disk_bytes(&self) -> u64 {
         let found = os::lock(&self.0).file.metadata();
         found.map_or(0, |found| found.blocks().saturating_mul(SECTOR_LENGTH))
@@ -136,7 +147,8 @@ impl CheckedFile {
         os::lock(&self.0).read_at(into, at)
     }
 
-    /// Gaps read as zeros. After an error, the bytes outside this range are as before.
+    /// Writes `bytes` at the offset `at`. Holes read as zeros. After an error, the bytes outside
+    /// the written range are unchanged.
     pub(crate) fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         os::lock(&self.0).write_at(bytes, at)
     }
@@ -150,7 +162,7 @@ impl CheckedFile {
     }
 }
 
-/// Appends.
+/// Writes append to the end of the file.
 impl Write for CheckedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_at(bytes, self.length()).map(|()| bytes.len())
@@ -169,7 +181,7 @@ impl Read for CheckedReader {
     }
 }
 
-/// It is 0 for a block of zeros, so a gap needs no entry.
+/// The checksum of a block. It is 0 for a block of zeros, so that holes need no stored checksum.
 fn sum(block: &[u8]) -> u32 {
     static OF_ZEROS: LazyLock<u32> = LazyLock::new(|| crc32c::crc32c(&[0; BLOCK_BYTES]));
     crc32c::crc32c(block) ^ *OF_ZEROS
@@ -179,7 +191,8 @@ fn clamped(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Divides a range into whole blocks and parts of one. Returns the length of the first piece.
+/// Returns the length of the first chunk of a byte range. A chunk is either a run of whole blocks,
+/// or a part of a single block.
 fn first_piece(at: u64, bytes: usize) -> usize {
     match clamped(at % BLOCK_LENGTH) {
         0 if bytes >= BLOCK_BYTES => bytes - bytes % BLOCK_BYTES,
@@ -187,7 +200,7 @@ fn first_piece(at: u64, bytes: usize) -> usize {
     }
 }
 
-/// Where the checksum of a block is in the second file.
+/// The offset of a block's checksum in the second file, or `None` if it is kept in memory.
 fn further_offset(block: u64) -> Option<u64> {
     block.checked_sub(SUMS_IN_MEMORY as u64).map(|number| number * SUM_LENGTH)
 }
@@ -241,7 +254,8 @@ impl CheckedBlocks {
         Ok(count)
     }
 
-    /// Leaves `into` as it is behind the end of the file.
+    /// Reads and verifies whole blocks. The part of `into` beyond the end of the file is left
+    /// unchanged.
     fn read_blocks(&mut self, first: u64, into: &mut [u8]) -> io::Result<()> {
         let at = first * BLOCK_LENGTH;
         let count = into.len().min(self.bytes_from(at));
@@ -280,7 +294,8 @@ impl CheckedBlocks {
             let piece;
             (piece, bytes) = bytes.split_at(first_piece(at, bytes.len()));
             if let Err(error) = self.write_piece(piece, at) {
-                // A part may have been appended, which a later gap would show.
+                // Part of the chunk may have been appended. Truncate it, or it would later appear
+                // in a hole that must read as zeros.
                 return self.set_length(self.length).and(Err(error));
             }
             at += piece.len() as u64;

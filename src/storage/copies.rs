@@ -1,8 +1,11 @@
-//! Renames, removes and shares backup files on any file system.
+//! File operations for backup directories, which may be on any kind of file system.
 //!
 //! VirtualBox shared folders and some network file systems fail a directory sync with `EINVAL`. A
-//! backup there is better than none, so this module ignores that error, unlike [`super::durable`].
-//! The caller warns the user.
+//! backup there is better than none, so the renames and removals in this module ignore that error,
+//! unlike those in [`super::durable`]. The caller warns the user.
+//!
+//! The module also sets the permissions of backup files, and detects directories that are in memory
+//! or that support only sequential writes.
 
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -18,20 +21,23 @@ use crate::os::fs::{self, File};
 pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \
      copy may be missing there, and a deleted one may reappear";
 
-/// Follows the name of a directory for which [`is_in_memory`] holds.
+/// The warning for a directory for which [`is_in_memory`] is true. It follows the directory's name.
 pub(crate) const IN_MEMORY: &str = "in memory (tmpfs), so a reboot destroys the backups";
 
-/// The types that `statfs` gives for tmpfs and ramfs. Its field is signed on some platforms.
+/// The file system types that `statfs` reports for tmpfs and ramfs. The field is signed on some
+/// platforms.
 const MEMORY_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// The type that `statfs` gives for a file system in user space.
+/// The file system type that `statfs` reports for FUSE.
 const FUSE: rustix::fs::FsWord = 0x6573_5546;
 
-/// Lets the group read a new, private file or folder, if `folder` is set up for that.
+/// Lets the group read a newly created, private file or directory, if the enclosing directory `dir`
+/// is set up for sharing.
 ///
-/// Such a folder has the set-group-ID bit and is open to its group only, as with mode 2750. It
-/// belongs to us or to root, so that no other user chooses who reads a backup. The umask has no
-/// say, because the server always runs with 077. If anything fails, `made` stays private.
+/// Such a directory has the set-group-ID bit and is open to its group but not to others, as with
+/// mode 2750. It must belong to this user or to root, so that no other user can choose who reads a
+/// backup. The umask cannot express this choice, because the server always runs with 077. If
+/// anything fails, `created` stays private.
 pub(crate) fn share(made: &File, folder: &Path) {
     let (Ok(own), Ok(folder)) = (made.metadata(), fs::metadata(folder)) else { return };
     let for_group = Mode::SGID | Mode::RGRP | Mode::XGRP;
@@ -44,7 +50,8 @@ pub(crate) fn share(made: &File, folder: &Path) {
     }
 }
 
-/// Like [`share`], for a new folder. It follows no link that has taken the folder's place.
+/// Like [`share`], for a new directory. A symbolic link that has replaced the directory is not
+/// followed.
 pub(crate) fn share_folder(made: &Path, folder: &Path) {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     if let Ok(made) = rustix::fs::open(made, flags, Mode::empty()) {
@@ -52,7 +59,8 @@ pub(crate) fn share_folder(made: &Path, folder: &Path) {
     }
 }
 
-/// Sets the mode of our own file. A file system with fixed modes may refuse, which is no error.
+/// Sets the mode of a file that this user owns. A file system with fixed modes may refuse, which is
+/// not treated as an error.
 pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     match rustix::fs::fchmod(file, Mode::from_raw_mode(mode)) {
         Ok(()) | Err(Errno::PERM | Errno::ACCESS | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
@@ -60,7 +68,7 @@ pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Lets only its owner read a file, as far as the file system has modes.
+/// Makes a file accessible only to its owner, if the file system supports modes.
 pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     File::open(path).and_then(|file| set_mode(&file, 0o600)).map_err(|error| at(path, &error))
 }
@@ -75,11 +83,11 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     let renamed = renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
     let renamed = match renamed {
-        // The file system lacks `RENAME_NOREPLACE`.
+        // The file system does not support `RENAME_NOREPLACE`.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => match fs::hard_link(from, to) {
             Ok(()) => fs::remove_file(from),
             Err(_) if fs::symlink_metadata(to).is_ok() => Err(Errno::EXIST.into()),
-            // It has no hard links either, as exFAT through FUSE.
+            // Hard links are not supported either, as on exFAT through FUSE.
             Err(_) => fs::rename(from, to),
         },
         renamed => renamed.map_err(io::Error::from),
@@ -88,8 +96,9 @@ pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     sync_folder_of(to)
 }
 
-/// Whether files in the folder can be written only from start to end, and read only afterwards. A
-/// mounted bucket without a cache is like that. A database must be built elsewhere then.
+/// Whether files in the directory can only be written sequentially, and read only afterwards. This
+/// is the case for a bucket that is mounted without a cache. A database must then be built
+/// elsewhere.
 pub(crate) fn only_streams(folder: &Path) -> bool {
     if !rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == FUSE) {
         return false;
@@ -102,7 +111,7 @@ pub(crate) fn only_streams(folder: &Path) -> bool {
     written.is_err_and(|error| error.kind() != io::ErrorKind::StorageFull)
 }
 
-/// Whether the directory is on a file system that has no disk.
+/// Whether the directory is on tmpfs or ramfs.
 pub(crate) fn is_in_memory(folder: &Path) -> bool {
     rustix::fs::statfs(folder).is_ok_and(|found| {
         let kind = i128::from(found.f_type) & i128::from(u32::MAX);

@@ -1,7 +1,8 @@
-//! Atomic, durable file operations. All files outside the log are published through them.
+//! Atomic, durable file operations. All files other than the Raft log are published through them.
 //!
-//! Each public function syncs its change, including the directory entry, before it returns. Errors
-//! include the path.
+//! A file is written under a temporary name, synced, and renamed, so that after a crash it has
+//! either its old or its new contents. Each public function that changes a file syncs the change,
+//! including the directory entry, before it returns. Errors include the path.
 
 use std::io::{self, Write as _};
 use std::ops::Deref;
@@ -10,7 +11,8 @@ use std::path::{Path, PathBuf};
 use crate::os::fs::{self, File};
 use crate::stats::{self, Stat};
 
-/// The extension of a file being written. At startup, such a file is left over from a crash.
+/// The extension of a file that is still being written. At startup, any such file is left over from
+/// a crash.
 pub const TEMPORARY: &str = "tmp";
 
 /// The path of a file that is removed on drop, so that a failure does not leave the disk full.
@@ -25,12 +27,12 @@ impl TemporaryPath {
         Self { path, is_kept: false, warning: None }
     }
 
-    /// Like [`Self::new`], but a failed removal is logged behind `warning`.
+    /// Like [`Self::new`], but a failed removal is logged, with `warning` as the prefix.
     pub(crate) fn with_warning(path: PathBuf, warning: &'static str) -> Self {
         Self { path, is_kept: false, warning: Some(warning) }
     }
 
-    /// Removes nothing, because the file has got its final name.
+    /// Cancels the removal. Call this once the file has its final name.
     pub(crate) fn keep(mut self) {
         self.is_kept = true;
     }
@@ -90,7 +92,8 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     optional(path, fs::read(path))
 }
 
-/// Takes the result of an access to `path`. Returns `None` if it does not exist.
+/// Converts the result of an operation on `path`: `NotFound` becomes `None`, and other errors get
+/// the path added.
 pub(crate) fn optional<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -98,7 +101,7 @@ pub(crate) fn optional<T>(path: &Path, result: io::Result<T>) -> io::Result<Opti
     }
 }
 
-/// Removes a folder with all that it holds, if it exists. Syncs nothing.
+/// Removes a directory and its contents, if it exists. The removal is not synced.
 pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
     optional(folder, fs::remove_dir_all(folder)).map(drop)
 }
@@ -135,7 +138,8 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
 
 /// Syncs a file's data and length. Do not retry on error: the kernel may have dropped the pages.
 pub fn sync_file(path: &Path) -> io::Result<()> {
-    /// A card writes this much in about a second. One sync of more could look like a hang.
+    /// An SD card writes this much in about a second. A single sync of more data could be mistaken
+    /// for a stalled disk, so a larger file is synced in chunks.
     const AT_ONCE_BYTES_MAX: u64 = 8 << 20;
     let sync = |file: File| {
         let is_watched = fs::Watch::of(path) == fs::Watch::DataDirectory;
@@ -153,18 +157,18 @@ pub fn sync_open(file: &fs::UnwatchedFile, path: &Path) -> io::Result<()> {
     fs::Watch::of(path).sync(|| file.sync_all()).map_err(|error| at(path, &error))
 }
 
-/// Like [`sync_open`], for a file of this crate.
+/// Like [`sync_open`], for this crate's own `File` type.
 pub(crate) fn sync(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
 
-/// Syncs the data of an open file, but not its times.
+/// Syncs the data of an open file, but not its timestamps.
 pub(crate) fn sync_contents(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and
-/// not for all of this file.
+/// Like [`sync_open`], but first sends the data to the device in chunks. A concurrent sync of the
+/// Raft log then waits for one chunk instead of the whole file.
 pub(crate) fn sync_in_pieces(file: &File) -> io::Result<()> {
     super::pacing::write_in_pieces(file)?;
     file.sync_all()
@@ -195,7 +199,8 @@ pub fn sweep(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a file that disappears when it is closed. It has the temporary name of `path` at first.
+/// Creates a file that disappears when it is closed. It is created under the temporary name of
+/// `path`, and unlinked immediately.
 pub(crate) fn unnamed(path: &Path) -> io::Result<File> {
     let path = temporary_path(path);
     let file = File::options().read(true).write(true).create(true).truncate(true).open(&path);
@@ -210,14 +215,16 @@ pub fn temporary_path(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Whether a read has failed because the device cannot give back those bytes. That is damage, like
-/// a wrong checksum. A file system reports damage to its own records as `EBADMSG` or `EUCLEAN`.
+/// Whether a read failed because the device cannot return the data. Such an error counts as damage,
+/// like a wrong checksum. A file system reports damage to its own metadata as `EBADMSG` or
+/// `EUCLEAN`.
 pub(crate) fn is_bad_block(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN))
         || matches!(error.get_ref(), Some(inner) if inner.is::<BadBlock>())
 }
 
-/// The text of an error for which [`is_bad_block`] holds.
+/// Wraps the message of an error for which [`is_bad_block`] is true, so that the error is still
+/// recognised after its path has been added.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct BadBlock(String);

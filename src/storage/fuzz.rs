@@ -1,8 +1,9 @@
-//! Fuzz target: log files with valid checksums, except where the input asks for bad ones.
+//! A fuzz target for recovery of the Raft log. It builds segment files with valid checksums, except
+//! where the input requests bad ones.
 //!
-//! The input describes each record. A record may be out of order, break the chain or have a corrupt
-//! body. The last file may be truncated and have trailing garbage. A log that opens must reopen
-//! with the same contents, also after further appends.
+//! The input describes each record. A record may be out of order, break the checksum chain or have
+//! a corrupt body. The last file may be truncated and have trailing garbage. A log that opens must
+//! reopen with the same contents, also after further appends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,8 @@ pub(crate) struct FuzzFolder(PathBuf);
 
 impl FuzzFolder {
     pub(crate) fn new() -> Self {
-        // Names of the same length and only of digits reach the same code when they are encoded.
+        // The name has a fixed length and a suffix of digits only, so that encoding it takes the
+        // same code path in every run.
         let path = std::env::temp_dir().join(format!("quorlite-fuzz-{:020}", os::random_u64()));
         fs::create_dir(&path).expect("there is room for a folder");
         Self(path)
@@ -143,7 +145,7 @@ fn grow(folder: &Path, last: EntryId) -> Vec<Entry> {
     entries
 }
 
-/// The files that the fuzzer describes.
+/// Builds the contents of the segment files that the fuzzer's input describes.
 fn segments(data: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = data;
     let mut next = || rest.split_off_first().copied();

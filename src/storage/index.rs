@@ -1,11 +1,17 @@
-//! The in-memory index of the log.
+//! The in-memory index of the Raft log, which maps an entry's index to its term and its position in
+//! a segment file.
 //!
-//! The writer and the readers share it behind a lock. It is sparse: it stores where each term
-//! begins, and an anchor (file position) every `ANCHOR_BYTES` from which readers scan forward.
+//! The log's writer and its readers share the index behind a lock. To stay small, the index is
+//! sparse: it stores where each term begins, and an *anchor* (the file position of an entry) about
+//! every `ANCHOR_BYTES`, from which readers scan forward. It also caches the newest entries.
 //!
-//! Invariants: `start.index <= last.index`. Anchors and terms are sorted by index and satisfy
-//! `start.index < index <= last.index`, except that the first of each may be older. The entries
-//! between two anchors lie in one segment, in order, with no truncated entries among them.
+//! Invariants:
+//!
+//! * `start.index <= last.index`.
+//! * Anchors and terms are sorted by index and satisfy `start.index < index <= last.index`, except
+//!   that the first of each may be older.
+//! * The entries between two anchors lie in one segment, in order, with no truncated entries among
+//!   them.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -72,14 +78,15 @@ pub(super) struct LogIndex {
     /// The first entry of each term.
     pub(super) terms: VecDeque<EntryId>,
     anchors: VecDeque<Anchor>,
-    /// Whether the next entry cannot be reached from the last anchor.
+    /// Whether the next entry needs a new anchor, because a scan from the last anchor cannot reach
+    /// it.
     is_anchor_due: bool,
-    /// In order of sequence; the last one is written to.
+    /// Ordered by sequence number. The last segment is the one being written.
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// A cache of the newest entries, ending at `last`.
     recent: VecDeque<Entry>,
     pub(super) recent_bytes: usize,
-    /// The entries that a reader has last failed to read.
+    /// The range of entries that a reader most recently failed to read.
     pub(super) unreadable: Option<RangeInclusive<Index>>,
 }
 
@@ -155,7 +162,7 @@ impl LogIndex {
         }
     }
 
-    /// Drops the entries up to `start`, unless more has been dropped already.
+    /// Drops the entries up to and including `start`. Does nothing if they are already dropped.
     pub(super) fn compact(&mut self, start: EntryId) {
         if start.index <= self.start.index {
             return;
@@ -179,7 +186,8 @@ impl LogIndex {
         }
     }
 
-    /// Takes out the oldest segment if no live entry is in it and it is not written to.
+    /// Removes the oldest segment from the index and returns it, if it holds no live entry and is
+    /// not the one being written.
     pub(super) fn take_dead_segment(&mut self) -> Option<Arc<Segment>> {
         let oldest = self.segments.front()?.sequence;
         let needed = match self.anchors.front() {

@@ -1,7 +1,11 @@
-//! Lists all records of a log, valid or not, for diagnosis.
+//! Lists all records of a Raft log, valid or not, for diagnosis.
 //!
-//! Inspection is read-only and works while the node runs. A write in progress may appear torn, and
-//! segments may disappear. It classifies a bad record as startup does, but continues past it.
+//! The segments are divided into `Piece`s, each of which is a record or an unparsable range. A bad
+//! record is classified as at startup: *torn* if a power cut during the last write explains it, and
+//! otherwise *damaged*. Unlike startup, inspection continues past it.
+//!
+//! Inspection is read-only and works while the node runs. A write in progress may then appear torn,
+//! and segments may disappear.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +23,7 @@ use crate::raft::EntryId;
 /// Bytes of a segment read at a time.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// The integrity of a piece of a segment.
+/// The integrity of a record or byte range in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Intact.
@@ -37,9 +41,9 @@ pub struct Piece {
     pub path: PathBuf,
     /// The offset in the segment.
     pub offset: u64,
-    /// The length, up to the next piece.
+    /// The length in bytes, up to the next `Piece`.
     pub bytes: u64,
-    /// Whether the piece is intact.
+    /// Whether this range is intact.
     pub condition: Condition,
     /// The record, if its header is valid.
     pub record: Option<Record>,
@@ -60,18 +64,20 @@ pub struct Record {
     pub body: Option<Arc<[u8]>>,
 }
 
-/// Iterates over the pieces of all segments. After an error it skips to the next segment.
+/// Iterates over the records and unparsable ranges of all segments. After an error it skips to the
+/// next segment.
 pub struct Pieces {
     segments: IntoIter<(u64, PathBuf)>,
     open: Option<SegmentInspector>,
     watermark: SegmentOffset,
-    /// Checksum that the next record repeats; `None` if it is not known.
+    /// The checksum that the next record must repeat; `None` if it is unknown.
     chain: Option<u32>,
 }
 
-/// Returns an iterator over the log in `folder`.
+/// Returns an iterator over the log in `dir`.
 pub fn inspect(folder: &Path) -> io::Result<Pieces> {
-    // It is read first, so that it is not ahead of the files of a running node.
+    // Read the watermark (the synced position) first, so that it cannot be ahead of the segments of
+    // a running node.
     let watermark = StoredWatermark::read(folder)?.watermark().synced;
     let segments = segment::list(folder)?.into_iter();
     Ok(Pieces { segments, open: None, watermark, chain: None })
@@ -85,9 +91,9 @@ struct SegmentInspector {
     salt: u32,
     offset: u64,
     is_last: bool,
-    /// The watermark says that records reach this offset.
+    /// The offset up to which this segment was synced, according to the watermark file.
     synced: u64,
-    /// Set once a torn piece has been found.
+    /// Set once a torn record has been found.
     torn: Option<Flaw>,
 }
 
@@ -113,7 +119,7 @@ impl Iterator for Pieces {
                 if sequence == self.watermark.sequence { self.watermark.offset } else { 0 };
             match SegmentInspector::new(path.clone(), is_last, synced) {
                 Ok(open) => self.open = Some(open),
-                // Dropped by the running node since the folder was listed.
+                // The running node has removed this segment since the directory was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Some(Err(durable::at(&path, &error))),
             }
@@ -126,7 +132,8 @@ impl SegmentInspector {
         let file = File::open(&path)?;
         let length = file.metadata()?.len();
         let mut window = SegmentWindow::new(file, length, WINDOW_BYTES);
-        // A damaged head becomes the first piece. Without its salt, no later header is valid.
+        // A damaged head is reported as the first `Piece`. Without its salt, no later header is
+        // valid.
         let salt = window.head()?.map_or(0, |head| head.salt);
         Ok(Self { path, window, length, salt, offset: 0, is_last, synced, torn: None })
     }
@@ -155,14 +162,15 @@ impl SegmentInspector {
         Ok(Some(Piece { path: self.path.clone(), offset, bytes, condition, record }))
     }
 
-    /// The end of the current piece. A piece without a header ends at the next valid header.
+    /// The end of the current `Piece`. A range without a valid header ends at the next valid
+    /// header.
     fn end_of(&mut self, header: Option<&Header>) -> io::Result<u64> {
         if let Some(header) = header {
             return Ok(self.offset + header.record_bytes());
         }
         let from = self.offset + record::ALIGNMENT as u64;
         let found = self.window.find_header(from, self.salt)?;
-        // An empty file yields exactly one piece.
+        // An empty file yields exactly one `Piece`.
         Ok(found.map_or(self.length.max(1), |(at, _)| at))
     }
 

@@ -1,7 +1,8 @@
 //! Locks a data directory, because two processes appending to one log would corrupt it.
 //!
-//! The kernel releases the lock when the process ends. The file remains and holds the last owner's
-//! process ID. The lock does not guard against another machine on a network file system.
+//! The lock is an `flock` on the file `lock`, so the kernel releases it when the process ends. The
+//! file remains, and holds the process ID of the last holder. The lock does not guard against
+//! another host on a network file system.
 
 use std::io::{self, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ const FILE_NAME: &str = "lock";
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
-    /// A writer must not follow the path into a directory that it has not locked.
+    /// Keeps the directory under watch, because a writer must not follow the path into a different
+    /// directory that it has not locked. `None` for a shared lock.
     _held: Option<HeldDirectory>,
 }
 
@@ -44,8 +46,8 @@ fn in_words(process: Option<u32>) -> String {
 }
 
 impl DirectoryLock {
-    /// Locks `folder` exclusively, creating it if needed, and records this process's ID. Fails at
-    /// once with `Held` if another process has the lock.
+    /// Locks `dir` exclusively, creating it if needed, and records this process's ID. Fails
+    /// immediately with `Held` if another process has the lock.
     pub fn take(folder: &Path) -> Result<Self, LockError> {
         durable::create_folder(folder).map_err(LockError::Io)?;
         let held = HeldDirectory::new(folder)
@@ -64,7 +66,8 @@ impl DirectoryLock {
         Ok(Self { _file: file, _held: Some(held) })
     }
 
-    /// Takes a shared lock and changes no file. Fails at once with `Held` if a writer has the lock.
+    /// Takes a shared lock without changing any file. Fails immediately with `Held` if a writer has
+    /// the lock.
     pub fn take_to_read(folder: &Path) -> Result<Self, LockError> {
         let path = folder.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));

@@ -1,9 +1,13 @@
-//! The log's writer: buffers records, syncs them in batches and removes obsolete segments.
+//! The writer of the Raft log: buffers records, syncs them in batches and removes obsolete segment
+//! files.
 //!
-//! The records between two calls of `sync` form a batch, with one write and one sync. A power cut
-//! may lose any part of an unsynced batch, which is safe because none of it was acknowledged.
+//! One thread owns the `Log`, and other threads read through a `Reader`. The records between two
+//! calls of `sync` form a batch, which costs one write and one sync. A power cut may lose any part
+//! of an unsynced batch, which is safe because none of it was acknowledged. After each sync the
+//! position is also written to the *watermark*, a separate file that lets recovery detect a log
+//! whose end was erased. The `storage` module comment describes the format.
 //!
-//! Invariants: the file is synced up to `end`, where the next batch goes. From there to
+//! Invariants: the active segment is synced up to `end`, where the next batch goes. From there to
 //! `blank_end`, the file's length, it holds zeros except while a batch is being written.
 
 use std::io;
@@ -25,10 +29,12 @@ use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
 
-/// Zero-filling writes every byte twice, so it pays off only if this many batches fit.
+/// Zero-filling writes every byte twice, so it pays off only if at least this many batches fit into
+/// the zero-filled space.
 const SMALL_BATCHES: u64 = 8;
 
-/// Linux caches a larger write as one unit, and each small sync would then handle all of that unit.
+/// The size of each write of zeros. Linux caches a larger write as one unit, and each small sync
+/// would then have to process that whole unit.
 const ZEROS_AT_ONCE: usize = 4 << 10;
 
 /// `give_back` does not replace a segment smaller than this.
@@ -73,23 +79,24 @@ pub struct Log {
     hard_state: HardState,
     /// Set by the first failure that leaves the disk's contents unknown.
     has_failed: bool,
+    /// See `Self::was_garbled`.
     was_garbled: bool,
-    /// The file still has a torn write behind `end`.
+    /// Whether the file still has a torn write after `end`, which the next sync truncates.
     is_torn: bool,
-    /// Only the log of a running node has one.
+    /// Set only for the log of a running node.
     watermark: Option<WatermarkFile>,
-    /// The removal of obsolete segments that is under way.
+    /// The background removal of obsolete segments, if one is in progress.
     removing: Option<BackgroundTask<io::Result<()>>>,
     background: BackgroundQueue,
 }
 
 impl Log {
-    /// Whether `folder` contains any segment, valid or not.
+    /// Whether `dir` contains any segment, valid or not.
     pub fn is_in(folder: &Path) -> io::Result<bool> {
         Ok(fs::is_folder(folder) && !segment::list(folder)?.is_empty())
     }
 
-    /// Opens and reads the whole log in `folder`, creating it if needed.
+    /// Opens and reads the whole log in `dir`, creating it if needed.
     ///
     /// # Errors
     /// `Damaged` and `Version` need an operator. `Io` may be temporary.
@@ -99,8 +106,8 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// Opens a log that must exist and reach from `checkpoint` on. Returns `None` if it does not.
-    /// No segment changes before the first sync.
+    /// Opens an existing log that continues from the entry `checkpoint`. Returns `None` if there is
+    /// no log, or if it starts after the checkpoint. No segment is modified before the first sync.
     pub(crate) fn open_after(
         folder: &Path,
         checkpoint: Option<Index>,
@@ -143,12 +150,13 @@ impl Log {
         (log, recovered)
     }
 
-    /// Whether the opening has found signs that synced records may be lost at the end.
+    /// Whether recovery found signs that synced records may have been lost at the end of the log.
     pub(crate) const fn was_garbled(&self) -> bool {
         self.was_garbled
     }
 
-    /// Keeps the watermark from now on. All records must be synced.
+    /// Starts maintaining the watermark file. All records must already be synced. If the disk is
+    /// full, the log runs without a watermark until the next startup.
     pub(crate) fn keep_watermark(
         &mut self,
         committed: EntryId,
@@ -166,7 +174,8 @@ impl Log {
         Ok(())
     }
 
-    /// Notes the last applied entry and the last change, so that they are known after a crash.
+    /// Records in the watermark the last applied entry and the last entry that changed data, so
+    /// that both are known after a crash.
     pub(crate) fn note_applied(&mut self, applied: EntryId, changed: EntryId) {
         if let Some(watermark) = &mut self.watermark {
             watermark.note_applied(applied, changed, &mut self.background);
@@ -179,10 +188,10 @@ impl Log {
         Watermark { synced, term, last, ..Watermark::default() }
     }
 
-    /// Buffers the next entry. Readers see it at once.
+    /// Buffers the next entry. Readers see it immediately.
     ///
     /// # Panics
-    /// When its index is not the one after the last, or its body exceeds `BODY_BYTES_MAX`.
+    /// If its index is not the one after the last, or its body exceeds `BODY_BYTES_MAX`.
     pub fn append(&mut self, entry: &Entry) {
         let offset = self.end + self.batch.bytes();
         self.batch.push_shared(
@@ -275,8 +284,8 @@ impl Log {
         self.compact_in_background(start).and_then(|()| self.finish_removing())
     }
 
-    /// Like [`Self::compact`], but another thread removes the files, which takes a sync for each. A
-    /// later call reports its failure.
+    /// Like [`Self::compact`], but another thread removes the files, because each removal needs a
+    /// sync. If the removal fails, a later call returns the error.
     pub(crate) fn compact_in_background(&mut self, start: EntryId) -> Result<(), LogError> {
         if start.index <= self.start().index {
             return Ok(());
@@ -345,12 +354,13 @@ impl Log {
         &self.hard_state
     }
 
-    /// Bytes that the segments take on disk.
+    /// The number of bytes that the segments occupy on disk.
     pub fn bytes_on_disk(&self) -> u64 {
         self.sealed_bytes(0) + self.blank_end
     }
 
-    /// Roughly the bytes of the entries after `index`. It is never too low for synced entries.
+    /// Estimates the size of the entries after `index`. The estimate is never too low for synced
+    /// entries.
     pub(crate) fn bytes_after(&self, index: Index) -> u64 {
         if index >= self.last().index {
             return 0;
@@ -360,7 +370,8 @@ impl Log {
         (self.sealed_bytes(sequence) + self.end).saturating_sub(offset)
     }
 
-    /// Bytes of the segments from the one numbered `first` on, without the one being written.
+    /// The total size of the segments with sequence number `first` or higher, excluding the active
+    /// one.
     fn sealed_bytes(&self, first: u64) -> u64 {
         let log_index = self.reader.lock();
         let numbers = first..self.segment.sequence;
@@ -426,7 +437,8 @@ impl Log {
         LogError::Full { path: self.segment.path.clone(), source: error }
     }
 
-    /// Cuts off all behind the synced records. The sync keeps it from reappearing after new ones.
+    /// Truncates the file after the synced records. The sync prevents the removed bytes from
+    /// reappearing after newer records.
     fn cut_file(&mut self) -> Result<(), LogError> {
         let file = &self.segment.file;
         file.set_len(self.end).and_then(|()| file.sync_all()).map_err(|error| self.failure(error))
@@ -471,7 +483,8 @@ impl Log {
         self.begin_removing().and_then(|()| self.finish_removing())
     }
 
-    /// Removes segments oldest first, syncing after each: a gap would look like a loss.
+    /// Starts removing obsolete segments in the background. They are removed oldest first, with a
+    /// sync after each, because a gap in the sequence would look like data loss.
     fn begin_removing(&mut self) -> Result<(), LogError> {
         self.finish_removing()?;
         let dead: Vec<_> = std::iter::from_fn(|| self.reader.lock().take_dead_segment()).collect();

@@ -1,7 +1,7 @@
-//! The Raft log and the other files that must survive a crash.
+//! The Raft log, and the other files that must survive a crash.
 //!
-//! Only this module syncs. It makes data durable before the node acknowledges it, and detects later
-//! loss or corruption.
+//! Only this module syncs files. It makes data durable before the node acknowledges it, and detects
+//! later loss or corruption.
 //!
 //! ```text
 //! data directory                                                          module
@@ -9,16 +9,17 @@
 //!   raft/                    the log                                      log
 //!     0000000007-00000000000000031250.log    sealed: full, synced, read only
 //!     0000000008-00000000000000062500.log    the active segment
-//!     watermark              how far it is synced and committed           watermark
+//!     watermark              how far the log is synced and committed      watermark
 //!     damaged/               the segments of the last damaged log         salvage
-//!   bodies/                  detached bodies, named by their SHA-256      bodies
+//!   bodies/                  large payloads, named by their SHA-256       bodies
 //!   reserve                  space to free when the disk is full          reserve
 //! ```
 //!
 //! # Format
 //!
-//! The log is one stream of records, split into segments. `record` documents the layout of a
-//! record, and `segment` that of a segment's head. Replaying the records in order rebuilds the log:
+//! The log is one stream of records, split into segment files. `record` documents the layout of a
+//! record, and `segment` the layout of a segment's head. Replaying the records in order rebuilds
+//! the log:
 //!
 //! | record | meaning |
 //! |--------|---------|
@@ -29,8 +30,9 @@
 //! | compact | drops the entries up to this ID |
 //! | reset | drops all entries; the log continues after this ID |
 //!
-//! Segments are append-only. Truncating the file to drop conflicting entries could lose a vote
-//! written after them. So all changes have one order, and a batch can mix any kinds of record.
+//! Segments are append-only, because truncating the file to drop conflicting entries could lose a
+//! vote that was written after them. All changes therefore have a single order, and a batch can mix
+//! any kinds of record.
 //!
 //! Every record repeats the previous record's checksum, also across segments. This chain detects
 //! lost, duplicated and misplaced records.
@@ -38,7 +40,7 @@
 //! # Batches
 //!
 //! ```text
-//! append, set_hard_state, truncate_from, compact    buffered; visible to readers at once
+//! append, set_hard_state, truncate_from, compact    buffered; already visible to readers
 //! sync                                              one write, one fdatasync; now durable
 //! ```
 //!
@@ -48,11 +50,13 @@
 //! # Torn or damaged
 //!
 //! A power cut during a sync may leave any subset of the batch's sectors written. A bad record in
-//! the last batch is therefore only *torn*, even if good ones follow: the batch was never
-//! acknowledged. An earlier bad record is *damaged*: it was synced and may have been acknowledged.
+//! the last batch is therefore only *torn*, even if good records follow it, because the batch was
+//! never acknowledged. An earlier bad record is *damaged*: it was synced and may have been
+//! acknowledged.
 //!
-//! Each record stores how far its segment was synced when it was written. Recovery classifies a bad
-//! record at offset `X` like this:
+//! Each record stores how far its segment was synced when it was written. A separate file, the
+//! *watermark*, also records a recent synced position. Recovery classifies a bad record at offset
+//! `X` like this:
 //!
 //! | condition | result |
 //! |-----------|--------|
@@ -63,19 +67,20 @@
 //! | its checksums are valid but its contents are impossible | damaged |
 //! | otherwise | torn: the segment is truncated at `X` |
 //!
-//! A damaged log does not open, and `salvage` builds a new one from what is left of it. A torn log
-//! is truncated and synced before any new write, so that old bytes cannot reappear. An intact log
-//! is synced too: a killed process may have left it only in the page cache.
+//! A damaged log does not open, and `storage::salvage` builds a new one from what is left of it. A
+//! torn log is truncated and synced before any new write, so that old bytes cannot reappear. An
+//! intact log is synced too, because a killed process may have left it only in the page cache.
 //!
-//! Header checksums use a salt that only this node knows, so client data cannot pass for a record.
+//! Header checksums use a salt that only this node knows, so client data cannot be mistaken for a
+//! record.
 //!
-//! Damage that reaches from behind the watermark to the log's end looks like a torn write. The
-//! caller must compare the log's end with what others know.
+//! Damage that starts after the watermark and extends to the log's end looks like a torn write. To
+//! detect it, the caller must compare the log's end with what is known elsewhere.
 //!
 //! # Failures
 //!
-//! * Disk full: the batch is dropped, the file is truncated and synced, and the log stays usable.
-//!   The zero-filled space is a small reserve.
+//! * If the disk is full, the batch is dropped, the file is truncated and synced, and the log stays
+//!   usable. The zero-filled space acts as a small reserve.
 //! * A failed sync or any other failed write is fatal, because the kernel may drop the pages and
 //!   report success for the next sync. All later writes fail, and the process exits.
 //! * A crash while creating a segment leaves a temporary file, which startup removes. A crash while
@@ -87,7 +92,7 @@
 //! * A read returns exactly the bytes that were appended. An unreadable entry is an error, never
 //!   "no such entry".
 //! * Every segment holds the hard state, so compaction cannot lose it.
-//! * No length from a file sizes an allocation before its checksum is verified.
+//! * A length read from a file is never used to size an allocation before its checksum is verified.
 //! * A file under its final name (a segment, a body, or a file from `durable`) is complete.
 
 pub mod bodies;

@@ -1,14 +1,14 @@
-//! The sizes of the log's segments, of its preallocated space and of its cache.
+//! The sizes of the Raft log's segments, preallocated space and cache.
 
-/// How the log uses disk and memory. The default is right for all but tests.
+/// How the log uses disk and memory. The default suits everything except tests.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// A new segment starts when the current one reaches this size. The log shrinks by whole
     /// segments, so a frequently compacted log takes twice this space.
     pub segment_bytes: u64,
-    /// How far to zero-fill ahead of the records; 0 disables it. A sync then need not update the
-    /// file length, which cuts the time of small batches by a third. Four times the default gains
-    /// next to nothing, and makes the p99 of a lone writer 50 % longer.
+    /// How far to zero-fill ahead of the records; 0 disables it. A sync then does not have to
+    /// update the file length, which cuts the time of small batches by a third. Four times the
+    /// default gains almost nothing, and increases the p99 latency of a single writer by 50 %.
     pub ahead_bytes: u64,
     /// The size of the cache of recent entries, which replication reads from.
     pub recent_bytes_max: usize,

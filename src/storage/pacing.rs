@@ -1,8 +1,12 @@
-//! Shares the device between the log and background work.
+//! Paces background I/O so that it does not delay the syncs of the Raft log on a slow device.
 //!
-//! An SD card has one queue for all files, so a sync of the log waits for all that is before it.
-//! Background writes therefore go to the device in short bursts, and let that sync pass in between.
-//! Nothing here makes data durable.
+//! An SD card has one queue for all files, so a sync of the log, and with it every client write,
+//! waits for all I/O that was queued earlier. Background work such as a checkpoint or a backup
+//! therefore goes to the device in short bursts, and waits for a running sync of the log between
+//! bursts.
+//!
+//! Whether the device is slow is learned from the duration of the log's own syncs, which raise or
+//! lower a score. Nothing in this module makes data durable.
 
 use std::io;
 use std::ops::Range;
@@ -13,47 +17,55 @@ use std::time::{Duration, Instant};
 use crate::os;
 use crate::os::fs::File;
 
-/// Smaller pieces would cost a flash device its speed.
+/// The smallest burst. Smaller writes would reduce the throughput of a flash device.
 const PIECE_BYTES_MIN: u64 = 256 << 10;
 
-/// A large file has few changed pages in each piece, so its pieces are larger.
+/// The maximum number of bursts for one file. A large file gets larger chunks, because each has few
+/// changed pages.
 const PIECES_MAX: u64 = 1024;
 
-/// An SD card takes 25 ms for this much.
+/// The burst size for a growing file. An SD card writes this much in 25 ms.
 pub(crate) const APPENDED_PIECE_BYTES: u64 = 512 << 10;
 
-/// A device is no SD card if it takes so many of those pieces in a row, each within this time.
+/// A device counts as fast once it has written `QUICK_CHUNKS` such chunks in a row, each within
+/// `QUICK_CHUNK`.
 const QUICK_PIECES: u8 = 8;
 const QUICK_PIECE: Duration = Duration::from_millis(8);
 
-/// An SSD syncs a small write sooner, and an SD card later.
+/// The threshold for a slow sync. An SSD syncs a small write faster than this, and an SD card more
+/// slowly.
 const SLOW: Duration = Duration::from_millis(3);
 
-/// A larger sync may take long on any device.
+/// A slow sync of more bytes than this is ignored, because it may take long on any device.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 
-/// A fast device counts as slow after more slow syncs in a row than this.
+/// The limit of the score in both directions. A device that was fast counts as slow after more than
+/// this many slow syncs in a row.
 const SCORE_MAX: i8 = 16;
 
-/// A fast sync outweighs this many slow ones, which a busy processor can cause too.
+/// One fast sync outweighs this many slow ones, because a busy processor can also make syncs slow.
 const FAST_WEIGHT: i8 = 4;
 
 /// The longest wait for the log after a burst. A sync that takes longer is large or stalled.
 const YIELD_MAX: Duration = Duration::from_millis(200);
 
-/// The device is idle for up to this long after the log's sync.
+/// How often a paused burst checks whether the log's sync has ended. The device is idle for up to
+/// this long after that sync.
 const POLL_EVERY: Duration = Duration::from_micros(500);
 
-/// Positive if the device is slow. A process has one data directory.
+/// Positive if the device is slow. One global score is enough, because a process has one data
+/// directory.
 static SCORE: AtomicI8 = AtomicI8::new(0);
 
 static SYNCS_BEGUN: AtomicUsize = AtomicUsize::new(0);
 static SYNCS_ENDED: AtomicUsize = AtomicUsize::new(0);
 
-/// Runs a sync of the log with so many bytes of entries, and learns from its time.
+/// Runs a sync of the log that covers `bytes` bytes of entries, and updates the score from its
+/// duration.
 pub(crate) fn log_sync<T>(bytes: u64, sync: impl FnOnce() -> T) -> T {
     let score = SCORE.load(Relaxed);
-    // Asking the kernel takes several system calls, so it is done only while the score is in doubt.
+    // Querying the run queue time costs several system calls, so it is done only while the score is
+    // not at a limit.
     let queued = (score.abs() < SCORE_MAX).then(os::run_queue_time).flatten();
     let began = Instant::now();
     SYNCS_BEGUN.fetch_add(1, Relaxed);
@@ -65,10 +77,11 @@ pub(crate) fn log_sync<T>(bytes: u64, sync: impl FnOnce() -> T) -> T {
     synced
 }
 
-/// `queued` is the wait for a processor. The device may have worked meanwhile, so a sync that is
-/// slow only with that wait proves nothing.
+/// Returns the score after a sync that lasted `took`, of which `queued` was spent waiting for a
+/// processor. The device may have been working during that wait, so a sync that is slow only
+/// because of the wait leaves the score unchanged.
 fn score_after(score: i8, bytes: u64, took: Duration, queued: Duration) -> i8 {
-    // A batch without entries may need no sync.
+    // A fast batch without entries does not count, because it may not have needed a sync.
     let change = if took < SLOW {
         -FAST_WEIGHT * i8::from(bytes > 0)
     } else {
@@ -83,14 +96,15 @@ pub(crate) fn is_slow() -> bool {
     SCORE.load(Relaxed) > 0
 }
 
-/// Sends one burst to the device and returns its time. Errors are those of [`os::write_out`].
+/// Sends one burst to the device and returns its duration. Errors are those of [`os::write_out`].
 pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<Duration> {
     let began = os::now();
     os::write_out(file, part)?;
     Ok(end_burst(began))
 }
 
-/// Runs one read of a long scan. The kernel reads ahead of it, which is a burst too.
+/// Runs one read of a long scan. The read is treated as a burst, because it triggers the kernel's
+/// read-ahead.
 pub(crate) fn scan<T>(read: impl FnOnce() -> T) -> T {
     let began = is_slow().then(os::now);
     let result = read();
@@ -100,11 +114,13 @@ pub(crate) fn scan<T>(read: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Lets a running sync of the log finish, if the burst was slow. Returns the burst's time.
+/// After a slow burst, waits for a running sync of the log to finish. Returns the duration of the
+/// burst.
 fn end_burst(began: Instant) -> Duration {
     let took = os::since(began);
     if took >= SLOW && is_slow() {
-        // A sync is several requests in a row, and each would wait for another burst.
+        // A sync consists of several device requests in a row, and each would otherwise wait for
+        // another burst.
         let awaited = SYNCS_BEGUN.load(Relaxed);
         while SYNCS_ENDED.load(Relaxed) < awaited && os::since(began) < took + YIELD_MAX {
             std::thread::sleep(POLL_EVERY);
@@ -113,29 +129,33 @@ fn end_burst(began: Instant) -> Duration {
     took
 }
 
-/// Sends a file to the device in bursts, and returns their time. Its changes must lie together.
+/// Sends a file to the device in bursts, and returns their total duration. The file's changed pages
+/// must be close together.
 pub(crate) fn write_in_pieces(file: &File) -> io::Result<Duration> {
     let length = file.metadata()?.len();
     let piece = PIECE_BYTES_MIN.max(length / PIECES_MAX);
     (0..length.div_ceil(piece)).map(|at| write_out(file, at * piece..(at + 1) * piece)).sum()
 }
 
-/// Sends a growing file to a slow device in bursts. The kernel would send hundreds of megabytes at
-/// once. A fast device is spared, because a temporary file may never have to reach it.
+/// Sends a growing file to a slow device in bursts, because the kernel would write back hundreds of
+/// megabytes in one go. On a fast device it does nothing, because a temporary file may never have
+/// to reach the disk.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBehind {
     sent: u64,
-    /// How many more quick pieces prove a device fast, if no log tells.
+    /// How many more quick chunks are needed to conclude that the device is fast. Used only by a
+    /// process that has no log whose syncs could show the device's speed.
     doubt: u8,
 }
 
 impl WriteBehind {
-    /// For a process without a log, which may share its device with a node.
+    /// Creates a `WriteBehind` that measures the device itself. It is for a process without a log,
+    /// which may share its device with a node.
     pub(crate) fn measuring() -> Self {
         Self { sent: 0, doubt: QUICK_PIECES }
     }
 
-    /// Sends what was appended since the last call, in whole pieces.
+    /// Sends the data appended since the last call, in whole chunks.
     pub(crate) fn catch_up(&mut self, file: &File) -> io::Result<()> {
         while (is_slow() || self.doubt > 0)
             && self.sent + APPENDED_PIECE_BYTES <= file.metadata()?.len()
@@ -152,7 +172,8 @@ impl WriteBehind {
 
 #[cfg(test)]
 thread_local! {
-    /// A unit test chooses its device, so that it does not depend on the machine.
+    /// Lets a unit test choose whether the device is slow, so that the test does not depend on the
+    /// host.
     pub(crate) static IS_SLOW: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 

@@ -1,10 +1,13 @@
-//! Reads entries from any thread while the log is being written.
+//! Reads Raft log entries from any thread while the log is being written.
 //!
-//! Recent entries come from a cache, older ones from their segment. The lock is never held during
-//! file I/O. A reader may see an unsynced entry, which lets a leader send while it syncs. On a
-//! follower the entry may be replaced a moment later, so a sender must check its term.
+//! Recent entries come from a cache. Older ones are read from their segment file, by scanning
+//! forward from an *anchor*, a file position stored in the in-memory index. The lock on the index
+//! is never held during file I/O.
 //!
-//! An unreadable entry is an error, never "no such entry".
+//! A reader may see an unsynced entry, which lets a leader send entries while it syncs them. On a
+//! follower such an entry may be replaced shortly afterwards, so a sender must check its term.
+//!
+//! An unreadable entry is reported as an error, never as "no such entry".
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -101,11 +104,13 @@ impl Reader {
         Ok(batch.entries)
     }
 
-    /// A segment in use that somebody else has deleted or replaced.
+    /// Returns the path of a live segment that something else has deleted or replaced, if there is
+    /// one.
     pub(crate) fn deleted_segment(&self) -> Option<PathBuf> {
         let mut segments = self.lock().segments.clone();
         segments.retain(|it| it.file.has_left(&it.path));
-        // Compaction takes a segment from the list before it removes the file.
+        // Check the list again: compaction takes a segment off the list before it removes the file,
+        // so a segment that is still listed was not removed by compaction.
         segments.retain(|it| self.lock().segments.iter().any(|live| Arc::ptr_eq(live, it)));
         segments.front().map(|it| it.path.clone())
     }
@@ -125,12 +130,14 @@ impl Reader {
         self.lock().term_at(index)
     }
 
-    /// Asks the log's owner to get rid of entries that cannot be read or sent.
+    /// Reports entries that cannot be read or sent, so that the thread that owns the log can
+    /// discard them.
     pub(crate) fn note_unreadable(&self, entries: RangeInclusive<Index>) {
         self.lock().unreadable = Some(entries);
     }
 
-    /// The entries that could last not be read, while the log still holds the first of them.
+    /// The range most recently reported as unreadable, as long as the log still holds its first
+    /// entry.
     pub(crate) fn unreadable(&self) -> Option<RangeInclusive<Index>> {
         let mut log_index = self.lock();
         let held = log_index.start.index + 1..=log_index.last.index;
@@ -138,7 +145,7 @@ impl Reader {
         log_index.unreadable.clone()
     }
 
-    /// Bytes of entries in memory.
+    /// The size of the cached entries, in bytes.
     pub fn recent_bytes(&self) -> usize {
         self.lock().recent_bytes
     }
@@ -160,7 +167,8 @@ impl EntryCollector {
         !self.entries.is_empty() && self.bytes_left == 0
     }
 
-    /// Charges for an entry, and returns whether it fits. The first one always does.
+    /// Deducts an entry's size from the budget, and returns whether the entry fits. The first entry
+    /// always fits.
     fn charge(&mut self, body_bytes: usize) -> bool {
         let bytes = bytes_in_memory(body_bytes);
         let fits = bytes <= self.bytes_left || self.entries.is_empty();

@@ -116,7 +116,7 @@ pub enum Flaw {
 pub(super) struct Header {
     pub(super) kind: Kind,
     pub(super) id: EntryId,
-    /// `BODY_BYTES_MAX` at most.
+    /// At most `BODY_BYTES_MAX`.
     pub(super) body_bytes: usize,
     pub(super) synced: u64,
     pub(super) chain: u32,
@@ -178,7 +178,8 @@ impl Header {
         })
     }
 
-    /// The one salt with which these bytes have a valid checksum. It runs the CRC backwards.
+    /// Returns the only salt for which these bytes have a valid checksum, by running the CRC
+    /// backwards.
     pub(super) fn salt_of(bytes: &[u8; HEADER_BYTES]) -> u32 {
         let back = |state: u32, _| {
             if state >> 31 == 1 { (state ^ POLYNOMIAL) << 1 | 1 } else { state << 1 }
@@ -188,7 +189,7 @@ impl Header {
             .rfold(!u32_at(bytes, 40), |state, byte| (0..8).fold(state, back) ^ u32::from(*byte))
     }
 
-    /// Bytes from this record's start to the next one's.
+    /// The number of bytes from the start of this record to the start of the next.
     pub(super) fn record_bytes(&self) -> u64 {
         (HEADER_BYTES + self.body_bytes + padding(self.body_bytes)) as u64
     }

@@ -1,7 +1,13 @@
-//! Rebuilds the log's in-memory state from its files at startup.
+//! Rebuilds the Raft log's in-memory state from its segment files at startup.
 //!
-//! Recovery reads all segments in order and verifies every checksum and the chain. It finds a torn
-//! tail, which a power cut explains, and refuses any other damage. It removes only temporary files.
+//! Recovery reads all segments in order, and verifies every checksum and the chain that links each
+//! record to the previous one. It stops at the first bad record and classifies it. A *torn* tail,
+//! which a power cut during the last write explains, was never acknowledged, so `Log` may truncate
+//! it. Anything else is *damage* to synced data, and the log refuses to open. The `storage` module
+//! comment lists the rules, some of which use the *watermark*, a separate file that records how far
+//! the log was synced.
+//!
+//! Recovery itself removes only temporary files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,8 +54,8 @@ pub struct Cut {
 /// Why the log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Synced data is lost or corrupt. The node may have acknowledged it, so it must not go on as
-    /// if the log ended there.
+    /// Synced data is lost or corrupt. The node may have acknowledged that data, so it must not
+    /// continue as if the log ended there.
     #[error(
         "{path} is damaged at byte {offset}: {flaw}, in data that had been synced; the node \
          cannot start, because it may have lost acknowledged writes or votes: run quorlited \
@@ -75,7 +81,8 @@ pub enum OpenError {
         /// The format version found.
         version: u32,
     },
-    /// A file could not be read, created or synced. The error names it. A retry may succeed.
+    /// A file could not be read, created or synced. The error includes its path. A retry may
+    /// succeed.
     #[error("cannot open the log: {0}")]
     Io(io::Error),
 }
@@ -93,14 +100,15 @@ pub(super) struct ReplayedLog {
     pub(super) hard_state: HardState,
     pub(super) memberships: Vec<Entry>,
     pub(super) cut: Option<Cut>,
-    /// Synced records may be lost: what was cut off had all its sectors, or the watermark is
-    /// erased.
+    /// Whether synced records may have been lost. This is suspected if the torn record is not
+    /// missing a sector, as it would be after a power cut, or if the watermark is erased.
     pub(super) is_garbled: bool,
     /// The log is known to have been synced up to this entry.
     checkpoint: Index,
-    /// And up to this position.
+    /// The log is known to have been synced up to this file position.
     watermark: SegmentOffset,
-    /// No power cut erases the watermark. A broken end of the log is then damage too.
+    /// A power cut cannot erase the watermark, so if it is erased, a bad record at the end of the
+    /// log also counts as damage.
     is_watermark_erased: bool,
     /// The end of the last segment's records, all of which are synced.
     pub(super) end: u64,
@@ -181,7 +189,7 @@ impl ReplayedLog {
         let mut window = SegmentWindow::new(&segment.file, length, WINDOW_BYTES);
         let flaw = self.replay_records(&mut window, head.salt).map_err(at)?;
         let is_blank = flaw == Flaw::Blank && window.is_blank(self.end).map_err(at)?;
-        // The first hard state cannot be torn: it was synced before the file got its name.
+        // The first hard state cannot be torn, because it was synced before the file got its name.
         let is_damaged = if self.end == head.header.record_bytes() {
             true
         } else if is_last {

@@ -1,8 +1,8 @@
-//! The reserve: a file that occupies disk space and is deleted when the disk is full.
+//! The reserve: a file that occupies disk space, so that it can be deleted when the disk is full.
 //!
-//! A checkpoint must write before it can free space: database pages, a checkpoint mark and a new
-//! log segment. The reserve provides that space. Its contents do not matter, and a crash may leave
-//! it in any state. The node decides when to create and release it.
+//! A checkpoint must write before it can free space: database pages, the checkpoint record and a
+//! new log segment. The reserve provides the space for these writes. Its contents do not matter,
+//! and a crash may leave it in any state. The node decides when to create and release it.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -71,7 +71,8 @@ impl Reserve {
         Ok(())
     }
 
-    /// Frees the space. It needs no sync, because `open` checks a file that a crash brings back.
+    /// Frees the space. No sync is needed, because `open` validates the file if it reappears after
+    /// a crash.
     pub fn give_up(&mut self) -> io::Result<()> {
         durable::unlink(&self.path)?;
         self.is_held = false;

@@ -1,11 +1,12 @@
-//! Names, creates and lists the log's segment files.
+//! Names, creates and lists the segment files of the Raft log.
 //!
-//! A segment is written under a temporary name with its head and hard state, synced, and then
-//! renamed. So a segment that lacks either record is damaged, whatever its length.
+//! Every segment begins with two records: its *head* and the current hard state. A new segment is
+//! written under a temporary name, synced, and then renamed. A segment that is missing either
+//! record is therefore damaged, whatever its length.
 //!
 //! The name is `<sequence>-<index>.log`, both zero-padded. Segments are ordered by sequence,
-//! because truncation can make indexes go back. The index is only informational: it was the next
-//! entry's index when the segment was created.
+//! because indexes can decrease after a truncation. The index is only informational: it was the
+//! next entry's index when the segment was created.
 //!
 //! The head's body:
 //!
@@ -38,11 +39,11 @@ pub(super) const HEAD_BODY_BYTES: usize = 16;
 pub(super) const HEAD_BYTES: u64 =
     (HEADER_BYTES + HEAD_BODY_BYTES + record::padding(HEAD_BODY_BYTES)) as u64;
 
-/// The least that a disk writes at once.
+/// The smallest unit that a disk writes.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// Zeros for filling and checking the space after the records. An array would be stored in the
-/// program file.
+/// Zeros for filling and checking the space after the records. They are allocated at run time,
+/// because an array would be stored in the executable.
 pub(super) static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 64 << 10]);
 
 /// The file name suffix of a segment.
@@ -63,7 +64,7 @@ pub(super) struct NewSegment<'a> {
     pub(super) sequence: u64,
     /// The entry before the segment's first.
     pub(super) previous: EntryId,
-    /// Checksum of the last record of the segment before.
+    /// The checksum of the last record of the previous segment.
     pub(super) chain: u32,
     pub(super) hard_state: &'a HardState,
 }
@@ -91,7 +92,8 @@ impl Segment {
             fs::remove_file(&temporary).ok();
             durable::at(&temporary, &error)
         })?;
-        // Use kind `Other` even for a full disk: the segment exists, so the caller must not go on.
+        // Use kind `Other` even for a full disk: the new segment already exists, so the caller must
+        // not continue with the old one.
         durable::sync_folder(folder).map_err(io::Error::other)?;
         let segment = Self { sequence: opening.sequence, path, file, salt };
         Ok((segment, bytes.len() as u64, chain))
@@ -160,7 +162,7 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(segments)
 }
 
-/// The index of the entry before a segment's first, as its name has it.
+/// The index of the entry before a segment's first, according to the segment's file name.
 pub(super) fn index_before(path: &Path) -> Option<u64> {
     let (_, first) = path.file_name()?.to_str()?.strip_suffix(ENDING)?.split_once('-')?;
     first.parse::<u64>().ok()?.checked_sub(1)

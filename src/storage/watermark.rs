@@ -1,23 +1,26 @@
-//! `raft/watermark` records, outside the log, how far the log has been synced and committed.
+//! The watermark: the file `raft/watermark`, which records outside the Raft log how far the log has
+//! been synced and committed.
 //!
 //! A log whose end was erased looks like one that was never longer. The watermark is written after
-//! each sync of the log, so no power cut can leave it ahead. A log that ends before it has thus
-//! lost synced records. It may be behind, because no write waits for its sync.
+//! each sync of the log, so a power cut can never leave it ahead of the log. A log that ends before
+//! the watermark has therefore lost synced records. The watermark may lag behind, because no write
+//! waits for its sync.
 //!
-//! An entry counts as committed here once it is applied. A start applies the log up to that entry
-//! without a leader, if the log holds it under the same term (Raft paper, section 5.3).
+//! An entry is recorded as committed here once it is applied. At startup, the node applies the log
+//! up to that entry without waiting for a leader, if the log holds the entry with the same term
+//! (Raft paper, section 5.3).
 //!
-//! The file has two sectors with one watermark each. All writes go to one of them until a sync
-//! begins, and then to the other. So a torn write leaves the last synced watermark. The higher one
-//! counts. Numbers are little-endian.
+//! The file has two sectors with one watermark each. All writes go to one sector until a sync
+//! begins, and then to the other, so that a torn write leaves the last synced watermark intact. The
+//! higher of the two is used. Numbers are little-endian.
 //!
 //! | offset | size | field |
 //! |-------:|-----:|-------|
 //! |  0 |  8 | `QLWMRK01` |
-//! |  8 | 56 | the fields of [`Watermark`] but `committed`, in order, with 8 bytes for each number |
+//! |  8 | 56 | the fields of [`Watermark`] except `committed`, in order, 8 bytes for each number |
 //! | 64 |  4 | CRC32C of those fields |
-//! | 68 | 16 | term and index of `committed`; zeros from an older release |
-//! | 84 |  4 | CRC32C of those two |
+//! | 68 | 16 | term and index of `committed`; zeros if an older release wrote the file |
+//! | 84 |  4 | CRC32C of that term and index |
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -41,11 +44,12 @@ const FIELDS_BYTES: usize = 56;
 
 const COMMITTED_BYTES: usize = 16;
 
-/// How long an applied entry may stay unsynced here. A node that returns from a power cut without a
-/// majority serves data that is up to this much older. Each sync writes one block.
+/// How long the record of an applied entry may stay unsynced. A node that restarts after a power
+/// cut and finds no majority serves data that is up to this much older. Each sync writes one block.
 const UNSYNCED_MAX: Duration = Duration::from_secs(20);
 
-/// The most batches between two syncs of the file. That adds 3 % to the syncs of the log.
+/// The maximum number of log batches between two syncs of this file. This adds 3 % to the number of
+/// syncs.
 const BATCHES_PER_SYNC: u32 = 32;
 
 /// A position in the log's files. It never decreases, even if entries are dropped.
@@ -59,25 +63,27 @@ pub(super) struct SegmentOffset {
 pub(crate) struct Watermark {
     /// The end of the synced records.
     pub(super) synced: SegmentOffset,
-    /// The term of the hard state there.
+    /// The term of the hard state at that position.
     pub(super) term: Term,
-    /// The last entry there.
+    /// The index of the last entry at that position.
     pub(super) last: Index,
-    /// The last applied entry that has changed data. It is committed.
+    /// The last applied entry that changed data. It is committed.
     pub(crate) changed: EntryId,
     /// The last applied entry of any kind.
     pub(crate) committed: EntryId,
-    /// The node has stopped in order, so the log never went further.
+    /// Whether the node shut down cleanly, so that the log never extended further.
     pub(super) is_final: bool,
 }
 
-/// What the file holds.
+/// The result of reading the watermark file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoredWatermark {
     Valid(Watermark),
-    /// An older release has written the log, or a power cut has torn both sectors.
+    /// The file is missing because an older release wrote the log, or a power cut has torn both
+    /// sectors.
     Unknown,
-    /// Bytes that never change are gone. The log's end was written with them, and may be gone too.
+    /// Even the magic bytes, which never change, are gone or unreadable. The end of the log was
+    /// written at the same time, so it may be gone too.
     Erased,
 }
 
@@ -99,7 +105,8 @@ impl StoredWatermark {
         }
     }
 
-    /// The watermark, or one that every log reaches.
+    /// Returns the watermark, or a zero watermark, which every log satisfies, if there is no valid
+    /// one.
     pub(crate) fn watermark(self) -> Watermark {
         match self {
             Self::Valid(watermark) => watermark,
@@ -109,13 +116,13 @@ impl StoredWatermark {
 }
 
 impl Watermark {
-    /// Whether a log with this last entry is known to be whole. A release without watermarks may
-    /// have added to it since the stop.
+    /// Whether a log that ends at `last` is known to be complete. The index is compared because a
+    /// release without watermarks may have appended to the log since the clean shutdown.
     pub(crate) const fn has_ended_at(&self, last: Index) -> bool {
         self.is_final && self.last == last
     }
 
-    /// Records that the log in `folder` once reached `last`. From then on it counts as damaged.
+    /// Records that the log in `dir` once reached `last`. From then on, the log counts as damaged.
     pub(crate) fn record_loss(folder: &Path, last: EntryId) -> io::Result<()> {
         let synced = SegmentOffset { sequence: u64::MAX, offset: 0 };
         Self { synced, term: last.term, last: last.index, ..Self::default() }.store(folder)
@@ -136,7 +143,8 @@ impl Watermark {
         sector
     }
 
-    /// Takes a sector without its magic bytes.
+    /// Decodes a sector whose magic bytes have been stripped. Returns `None` if its checksum is
+    /// wrong.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (bytes, rest) = split_checked(bytes, FIELDS_BYTES)?;
         let field = |number: usize| u64_at(bytes, number * size_of::<u64>());
@@ -156,7 +164,7 @@ impl Watermark {
     }
 }
 
-/// Writes numbers and their checksum. Returns what is left of `into`.
+/// Writes numbers followed by their checksum, and returns the unused rest of `into`.
 fn put_checked<const N: usize>(numbers: [u64; N], into: &mut [u8]) -> &mut [u8] {
     let (bytes, rest) = into.split_at_mut(size_of_val(&numbers));
     bytes.copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
@@ -165,31 +173,33 @@ fn put_checked<const N: usize>(numbers: [u64; N], into: &mut [u8]) -> &mut [u8] 
     rest
 }
 
-/// Returns the first `length` bytes if their checksum follows, and what comes after it.
+/// Splits off the first `length` bytes if a valid checksum follows them. Returns those bytes and
+/// the bytes after the checksum.
 fn split_checked(bytes: &[u8], length: usize) -> Option<(&[u8], &[u8])> {
     let (checked, rest) = bytes.split_at_checked(length + size_of::<u32>())?;
     let numbers = &checked[..length];
     (crc32c::crc32c(numbers) == u32_at(checked, length)).then_some((numbers, rest))
 }
 
-/// Keeps the file up to date. It ignores a failed write or sync, which only leaves the file behind.
+/// Keeps the watermark file up to date. A failed write or sync is ignored, because it only makes
+/// the watermark lag.
 #[derive(Debug)]
 pub(super) struct WatermarkFile {
     file: Arc<File>,
     latest: Watermark,
-    /// The offset of the sector that is written.
+    /// The offset of the sector that currently receives the writes.
     offset: u64,
     /// Batches since the last sync began, and the term at that time.
     batches: u32,
     synced_term: Term,
-    /// When the oldest applied entry was noted that no sync covers.
+    /// When the oldest applied entry that no sync covers yet was recorded.
     unsynced_at: Option<Instant>,
     syncing: Option<BackgroundTask<()>>,
 }
 
 impl WatermarkFile {
     pub(super) fn create(folder: &Path, latest: Watermark) -> io::Result<Self> {
-        // A sound file is overwritten, which needs no space on the disk.
+        // A valid file is overwritten in place, which needs no free space.
         if !matches!(StoredWatermark::read(folder)?, StoredWatermark::Valid(_)) {
             latest.store(folder)?;
         }
@@ -210,27 +220,29 @@ impl WatermarkFile {
         })
     }
 
-    /// Notes the end of a batch that has been synced.
+    /// Records the end of a log batch that has been synced.
     pub(super) fn note_batch(&mut self, end: Watermark, background: &mut BackgroundQueue) {
         let Watermark { changed, committed, .. } = self.latest;
         self.latest = Watermark { changed, committed, ..end };
         self.write();
         self.batches = self.batches.saturating_add(1);
-        // A log that has lost a whole term could not be told from an image that was put back.
+        // Sync early in a new term, because a log that has lost a whole term would otherwise be
+        // indistinguishable from a restored disk image.
         let is_due = self.batches >= BATCHES_PER_SYNC || end.term > self.synced_term;
         if is_due && self.can_sync() {
             self.begin_sync(background);
         }
     }
 
-    /// An idle writer calls this too, so that the last entries get their sync.
+    /// Records the last applied entry and the last entry that changed data. The writer thread also
+    /// calls this when idle, so that the last entries are eventually synced.
     pub(super) fn note_applied(
         &mut self,
         applied: EntryId,
         changed: EntryId,
         background: &mut BackgroundQueue,
     ) {
-        // A replay applies entries that are known already.
+        // A replay after a restart applies entries that are already recorded.
         let (committed, changed) =
             (applied.max(self.latest.committed), changed.max(self.latest.changed));
         if (committed, changed) != (self.latest.committed, self.latest.changed) {
@@ -247,7 +259,9 @@ impl WatermarkFile {
         self.syncing.as_ref().is_none_or(|sync| sync.ends_within(Duration::ZERO))
     }
 
-    /// It writes nothing. That would change the file's time, which costs a commit of the journal.
+    /// Starts a background sync and switches to the other sector. Nothing is written here, because
+    /// a write would change the file's modification time, which costs a commit of the file system's
+    /// journal.
     fn begin_sync(&mut self, background: &mut BackgroundQueue) {
         stats::add_blocks(Stat::WrittenLog, 0, SECTOR_BYTES as u64);
         self.offset = SECTOR_BYTES as u64 - self.offset;
@@ -284,7 +298,8 @@ mod tests {
         };
         let mut bytes = [at(800).encode(), at(400).encode()].concat();
         assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Valid(at(800)));
-        // An older release writes no committed entry, and a torn one counts the same.
+        // An older release does not write `committed`, and a torn `committed` is treated the same
+        // way.
         for lost in [76..77, 68..88] {
             bytes[lost].fill(0);
             let older = Watermark { committed: at(800).changed, ..at(800) };

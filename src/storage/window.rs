@@ -1,6 +1,12 @@
-//! Reads and verifies the records of a segment through a sliding buffer.
+//! Reads and verifies the records of a Raft log segment through a sliding buffer.
 //!
-//! It also searches past damage, and finds the signs that tell a torn write from corruption.
+//! Recovery, salvage, inspection and ordinary reads all parse segments through a `SegmentWindow`.
+//! It can also search for the next valid record after damage, and provides the evidence that
+//! distinguishes a torn write (an unacknowledged batch interrupted by a power cut) from corruption
+//! of synced data.
+//!
+//! Most methods need the segment's *salt*, a random seed for the header checksums that is stored in
+//! its first record, the head.
 
 use std::borrow::Borrow;
 use std::io;
@@ -12,7 +18,7 @@ use super::record::{self, Flaw, HEADER_BYTES, Header, Kind};
 use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, SECTOR_BYTES, SegmentHead, ZEROS};
 use crate::os::fs::File;
 
-/// The least that Linux reads at once, so one bad sector makes this much unreadable.
+/// The smallest unit that Linux reads, so one bad sector makes this many bytes unreadable.
 const BLOCK_BYTES: u64 = 4096;
 
 /// The outer error is a failed read. The inner one is a flaw in the bytes that were read.
@@ -27,9 +33,9 @@ pub(super) struct SegmentWindow<F> {
     bytes: Vec<u8>,
     at: u64,
     capacity: usize,
-    /// Whether a block that cannot be read counts as garbage instead of as an error.
+    /// Whether an unreadable block is returned as garbage (`0xff` bytes) instead of as an error.
     passes_bad_blocks: bool,
-    /// The end of the last such block, or 0.
+    /// The end offset of the last unreadable block, or 0 if there was none.
     bad_end: u64,
 }
 
@@ -73,7 +79,7 @@ impl<F: Borrow<File>> SegmentWindow<F> {
         Ok(())
     }
 
-    /// Fills `bytes` as far as the file goes, and returns their number.
+    /// Reads until `bytes` is full or the file ends, and returns the number of bytes read.
     fn read(&mut self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < bytes.len() {
@@ -175,8 +181,8 @@ impl<F: Borrow<File>> SegmentWindow<F> {
         Ok(Ok(SegmentHead { header, version, salt }))
     }
 
-    /// The header at `offset`, if one flipped bit is all that is wrong with it. Two valid headers
-    /// differ in many bits, so there is at most one.
+    /// Returns the header at `offset` if flipping one bit makes it valid. Any two valid headers
+    /// differ in many bits, so there is at most one such correction.
     pub(super) fn corrected_header(
         &mut self,
         offset: u64,
@@ -195,8 +201,8 @@ impl<F: Borrow<File>> SegmentWindow<F> {
         Ok(self.slice(offset, HEADER_BYTES)?.try_into().ok())
     }
 
-    /// Finds the salt of a segment whose head is damaged. Any bytes are a header with some salt, so
-    /// that salt must also fit every later record.
+    /// Recovers the salt of a segment whose head is damaged. Any bytes form a valid header under
+    /// some salt, so a candidate is accepted only if it also fits every later record.
     pub(super) fn find_salt(&mut self) -> io::Result<Option<u32>> {
         let mut from = HEAD_BYTES;
         while let Some(first) = self.find_magic(from)? {
@@ -246,12 +252,13 @@ impl<F: Borrow<File>> SegmentWindow<F> {
         Ok(None)
     }
 
-    /// Whether a sector of the bad record at `offset` is empty or missing, as a power cut leaves
-    /// it.
+    /// Whether a sector of the bad record at `offset` is all zeros or beyond the end of the file,
+    /// as a power cut would leave it.
     pub(super) fn lacks_sector(&mut self, offset: u64, salt: u32) -> io::Result<bool> {
         let header = self.bare_header(offset, salt)?;
         let end = offset + header.map_or(HEADER_BYTES as u64, |header| header.record_bytes());
-        // A record may hold zeros of its own. But only erased flash has this in place of a header.
+        // A record may legitimately contain zeros. If `0xff` bytes follow in place of the next
+        // header, the flash was erased, and this is not a torn write.
         if self.slice(end, HEADER_BYTES)? == [u8::MAX; HEADER_BYTES] {
             return Ok(false);
         }

@@ -1,10 +1,12 @@
-//! The thread of a peer's bulk connection. It sends appends, detached bodies and snapshots.
+//! The thread of a peer's bulk connection. It sends the leader's appends, snapshots and detached
+//! bodies (files that log entries refer to by SHA-256), while heartbeats use a separate connection.
 //!
-//! Transfers go in pieces, so they delay an append by at most one piece. If an append refers to a
-//! body that the peer lacks, the peer asks for it and the append waits.
+//! Snapshots and bodies are sent in pieces, so they delay an append by at most one piece. If an
+//! append refers to a body that the peer does not have, the peer requests the body, and the append
+//! is sent again after the transfer.
 //!
 //! A large entry that was lost in transit is resent like a body, in resumable pieces. A peer of an
-//! older release refuses that and gets the entry in one request.
+//! older release refuses that, and gets the entry in one request.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -49,12 +51,12 @@ pub(super) fn run(connection: PeerConnection) {
 
 struct BulkSender {
     connection: PeerConnection,
-    /// Failures in a row.
+    /// The number of consecutive failures, for the backoff.
     failures: u32,
     /// The body transfer in progress.
     body_upload: Option<BodyUpload>,
-    /// The snapshot transfer in progress. A new order resumes it, even in a later term, because a
-    /// snapshot holds only committed entries.
+    /// The snapshot transfer in progress. A newly queued snapshot resumes it, even in a later term,
+    /// because a snapshot holds only committed entries.
     snapshot_upload: Option<SnapshotUpload>,
     /// The size limit for the next append.
     request_size: AdaptiveSize,
@@ -99,13 +101,15 @@ impl BulkSender {
         shared.events.append_ended(&peer.id);
     }
 
-    /// Builds an append's contents; `None` if its entries are unavailable or it was withdrawn.
+    /// Builds an append's contents. Returns `None` if its entries are unavailable or the append was
+    /// withdrawn.
     fn gather(&self, order: &mut AppendOrder) -> Option<FrameContents<'static>> {
         let shared = &self.connection.shared;
         let recent = std::mem::take(&mut order.recent);
         let Append { prev, commit, round, .. } = order.append;
         let entries = gather(&shared.log, &order.append, recent, self.request_size.bytes())?;
-        // Check the epoch after reading. If it is unchanged, no truncation affected the read.
+        // Check the epoch after reading. It is incremented before the log can be truncated, so if
+        // it is unchanged, no truncation affected the read.
         let is_current = order.epoch == shared.epoch();
         is_current.then_some(FrameContents::Append { prev, commit, round, entries })
     }
@@ -148,6 +152,8 @@ impl BulkSender {
         Some(FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 })
     }
 
+    /// Sends an append. If the peer needs a body first, transfers the body and sends the append
+    /// again.
     fn deliver(
         &mut self,
         order: &AppendOrder,
@@ -229,6 +235,7 @@ impl BulkSender {
         }
     }
 
+    /// Performs one step of the transfer of this body, opening the body first if necessary.
     fn step(&mut self, sha256: &str) -> BodyStep {
         let body_upload = self.body_upload.take().filter(|body_upload| body_upload.is_of(sha256));
         let mut body_upload = match body_upload.map_or_else(|| self.open(sha256), Ok) {
@@ -261,7 +268,8 @@ impl BulkSender {
 
     /// Performs one step of the snapshot transfer.
     fn send_snapshot(&mut self, order: SnapshotOrder) {
-        // No body is queued, and an open one would keep the space of a deleted file.
+        // No body is queued, so close any open body, which could keep a deleted file's disk space
+        // in use.
         self.body_upload = None;
         let PeerConnection { shared, peer, .. } = &self.connection;
         let open = || SnapshotUpload::open(&*shared.source, &peer.id);
@@ -345,7 +353,8 @@ struct AppendBuilder<'a> {
 }
 
 impl AppendBuilder<'_> {
-    /// Adds entries until one is not wanted or does not fit. Returns `None` if one fails the check.
+    /// Adds entries until one is beyond the append's range or does not fit. Returns `None` if an
+    /// entry has an impossible index or term.
     fn extend(&mut self, entries: Vec<Entry>) -> Option<()> {
         let Append { term, last, .. } = *self.append;
         for entry in entries.into_iter().take_while(|entry| entry.id.index <= last) {

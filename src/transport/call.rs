@@ -1,6 +1,8 @@
-//! Small JSON calls between nodes, such as join, notify and identity queries.
+//! The client side of small JSON calls between nodes outside of Raft, such as join, notify and
+//! identity queries.
 //!
-//! A single call has its own connection. The caller handles retries and redirection.
+//! Each `call` opens its own connection, and `CallConnection` reuses one for a series of calls. The
+//! caller handles retries and redirection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +18,8 @@ use crate::tls::Caller;
 /// The header that identifies a response from a node's Raft listener.
 pub const MARK: &str = "x-quorlite-raft";
 
-/// Puts [`MARK`] on a reply. Every reply of the node-to-node listener needs it.
+/// Adds the [`MARK`] header to a reply. Every reply of the node-to-node listener needs it, so that
+/// callers can distinguish the listener from other HTTP servers.
 pub fn marked(mut reply: Reply) -> Reply {
     let mark: Header = (MARK, "1".into());
     if !reply.headers.contains(&mark) {
@@ -97,7 +100,7 @@ pub fn call(
     CallConnection::new(address, way, timeout).call(name, question)
 }
 
-/// Makes many calls to one node with one handshake.
+/// A connection for many calls to one node, which avoids a handshake per call.
 pub(crate) struct CallConnection<'a> {
     client: PeerHttpClient,
     address: &'a str,

@@ -1,10 +1,12 @@
-//! An HTTP client with one connection to one address and one request at a time.
+//! The HTTP client for requests to another node: one connection to one address, and one request at
+//! a time.
 //!
 //! It uses ureq without environment proxies, redirects or a DNS lookup per request. It never
 //! retries a request or reuses a connection after a failure.
 //!
-//! A large message needs a long timeout on a slow link, so timeouts detect a dead peer too late.
-//! With TCP keepalive and a user timeout, the kernel closes a connection that gets no ACKs.
+//! A large message needs a long timeout on a slow link, so request timeouts would detect a dead
+//! peer too late. The socket therefore has TCP keepalive and a user timeout, with which the kernel
+//! closes a connection that gets no ACKs.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
@@ -33,7 +35,7 @@ pub(super) struct PeerResponse {
     pub(super) body: Vec<u8>,
     /// Whether the response has the `MARK` header of a Raft listener.
     pub(super) is_marked: bool,
-    /// Whether the response has `REST_HEADER`.
+    /// Whether the response has `QUIESCE_HEADER`, with which a follower agrees to fewer heartbeats.
     pub(super) agrees_to_rest: bool,
     pub(super) tag: Option<HistoryTag>,
 }
@@ -55,7 +57,7 @@ pub(super) enum PostError {
     Broken(String),
 }
 
-/// A client of one address.
+/// An HTTP client for one address.
 pub(super) struct PeerHttpClient {
     pub(super) address: Arc<str>,
     agent: Agent,
@@ -72,7 +74,7 @@ pub(super) struct PostOptions<'a> {
     pub(super) tag: Option<HistoryTag>,
     /// The value of the `Authorization` header, which is never logged.
     pub(super) authorization: Option<&'a str>,
-    /// Whether to send `REST_HEADER`.
+    /// Whether to send `QUIESCE_HEADER`, with which a leader offers fewer heartbeats.
     pub(super) offers_rest: bool,
     /// The timeout for each read and write. A large request adds its transfer time at `RATE_MIN`.
     pub(super) silence_max: Duration,
@@ -106,22 +108,24 @@ impl PeerHttpClient {
         Self { address, agent, scheme, base: None }
     }
 
-    /// A handle whose `shutdown` aborts the client's request from another thread.
+    /// Returns a handle whose `shutdown` aborts the client's request from another thread.
     pub(super) fn abort_handle(&self) -> Agent {
         self.agent.clone()
     }
 
-    /// Sends `body` and waits for the answer.
+    /// Sends `body` and waits for the response.
     pub(super) fn post(
         &mut self,
         path: &str,
         body: &[u8],
         options: &PostOptions<'_>,
     ) -> Result<PeerResponse, PostError> {
-        // A failure forgets it, because the name may resolve to another address by then.
+        // Take the cached URL and restore it only on success, because after a failure the name may
+        // resolve to another address.
         let base = self.base.take().map_or_else(|| self.find_base(), Ok)?;
         let request = self.agent.post([&base, path].concat());
-        // Heartbeats are all the traffic of an idle cluster, so they go without the type.
+        // Heartbeats are the only traffic of an idle cluster, so they omit the content type to save
+        // bytes.
         let mut request = if options.offers_rest {
             request.header(REST_HEADER, "1")
         } else {
@@ -181,8 +185,8 @@ impl PeerHttpClient {
     }
 }
 
-/// Returns the first address that accepts a connection. A name often has an IPv4 and an IPv6
-/// address, and the node listens on one. `Refused` means that all addresses refused.
+/// Returns the first address that accepts a connection. A name often has both an IPv4 and an IPv6
+/// address, while the node listens on only one of them. `Refused` means that all addresses refused.
 fn first_listening(addresses: &[SocketAddr], wait_max: Duration) -> Result<SocketAddr, PostError> {
     let mut failure = PostError::Refused;
     for address in addresses {
@@ -224,7 +228,7 @@ fn of_io(error: &io::Error) -> PostError {
     }
 }
 
-/// Opens the connections.
+/// Opens TCP connections with keepalive and a user timeout.
 #[derive(Debug)]
 pub(super) struct PeerConnector;
 
@@ -236,7 +240,7 @@ impl Connector for PeerConnector {
         details: &ConnectionDetails<'_>,
         _: Option<()>,
     ) -> Result<Option<CoalescingSocket>, Error> {
-        // The URL holds an IP address, so there is only one.
+        // The URL holds an IP address, so there is only one address to try.
         let address = details.addrs.first().ok_or(Error::HostNotFound)?;
         let time = details.timeout.not_zero().map_or(CONNECT_MAX, |time| *time);
         let stream = outbound::dial(address, time, KEEPALIVE_EVERY)?;
@@ -259,7 +263,8 @@ mod tests {
     fn a_node_is_found_at_any_address_of_its_name() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let open = listener.local_addr().unwrap();
-        // The port of an outgoing connection is taken, and refuses connections.
+        // The local port of an outgoing connection cannot be reused by others, and refuses
+        // connections.
         let outgoing = TcpStream::connect(open).unwrap();
         let closed = outgoing.local_addr().unwrap();
         let find = |addresses: &[SocketAddr]| first_listening(addresses, Duration::from_mins(1));

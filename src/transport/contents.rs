@@ -1,4 +1,9 @@
-//! The kinds of frame and their fields. Field sizes are in bytes.
+//! The kinds of frame that nodes exchange, and the encoding of their fields. `frame` defines the
+//! envelope around these fields. Field sizes are in bytes.
+//!
+//! Kinds 1 to 10 are Raft messages. Kinds 16 to 20 transfer large data in pieces: snapshots, and
+//! *bodies*, which are either files that entries refer to by SHA-256 or the content of a large
+//! entry.
 //!
 //! | kind | meaning | fields |
 //! |-----:|---------|--------|
@@ -22,8 +27,8 @@
 //! | 34 | reply: send this body first | SHA-256 32 |
 //! | 35 | reply: the sender was removed | membership index 8 |
 //!
-//! `Payload::Snapshot` is never sent. The receiver passes it to its own core once the transfer is
-//! complete. Entries carry no index, because they follow `prev` without a gap.
+//! `Payload::Snapshot` is never sent. The receiver passes it to its own Raft core once the transfer
+//! is complete. Entries carry no index, because they follow `prev` without a gap.
 
 use std::sync::Arc;
 
@@ -62,9 +67,9 @@ pub(super) enum FrameContents<'a> {
     Message(Payload),
     /// Entries that follow `prev`.
     Append { prev: EntryId, commit: Index, round: u64, entries: Vec<Entry> },
-    /// A part of a body that has `bytes` in all.
+    /// A part of a body whose total size is `bytes`.
     BodyPiece { sha256: Digest, bytes: u64, offset: u64, piece: &'a [u8] },
-    /// Announces a snapshot of `bytes`, and gives its transfer the number `session`.
+    /// Announces a snapshot of size `bytes`. The number `session` identifies its transfer.
     SnapshotBegin {
         session: u64,
         last: EntryId,
@@ -72,9 +77,9 @@ pub(super) enum FrameContents<'a> {
         membership: &'a str,
         settings: &'a [u8],
     },
-    /// A part of that snapshot.
+    /// A part of the announced snapshot.
     SnapshotPiece { session: u64, offset: u64, piece: &'a [u8] },
-    /// The hash of all its parts.
+    /// Ends a snapshot transfer with the hash of all its parts.
     SnapshotEnd { session: u64, sha256: Digest },
     /// One entry, whose body is sent in pieces.
     LargeAppend {
@@ -85,18 +90,18 @@ pub(super) enum FrameContents<'a> {
         kind: EntryKind,
         sha256: Digest,
     },
-    /// A reply: so many bytes have arrived.
+    /// A reply: `offset` bytes have arrived.
     Have { offset: u64 },
     /// A reply: the body is stored.
     Held,
     /// A reply: this body must be sent first.
     BodyNeeded { sha256: Digest },
-    /// A reply: the membership at `index` does not have the sender.
+    /// A reply: the membership at `index` does not include the sender of the request.
     Removed { index: Index },
 }
 
 impl FrameContents<'_> {
-    /// Encodes a complete frame, reusing `memory` as its buffer.
+    /// Encodes a complete frame, reusing the allocation of `buffer`.
     pub(super) fn encode(&self, envelope: &FrameEnvelope, memory: Vec<u8>) -> Vec<u8> {
         let frame = |kind| FrameEncoder::begin(envelope, kind, memory);
         let written = match *self {
@@ -129,14 +134,15 @@ impl FrameContents<'_> {
         written.finish()
     }
 
-    /// Bytes of an append's entries; 0 for everything else.
+    /// Returns the total size of an append's entries, or 0 for any other kind.
     pub(super) fn entry_bytes(&self) -> usize {
         let Self::Append { entries, .. } = self else { return 0 };
         entries.iter().map(|entry| entry.body.len()).sum()
     }
 
-    /// The reply to a heartbeat of `term` from a follower whose log ends at the commit index.
-    /// `None` if this is no heartbeat.
+    /// Returns the reply that a follower whose log ends at the commit index would send to this
+    /// heartbeat of `term`. An idle follower sends an empty response in its place (see
+    /// `quiescence`). Returns `None` if this is not a heartbeat.
     pub(super) fn unchanged_reply(&self, term: Term) -> Option<Message> {
         let Self::Message(Payload::Heartbeat { commit, round }) = *self else { return None };
         let payload = Payload::HeartbeatReply { round, matched: commit, last: commit };

@@ -1,6 +1,9 @@
-//! Performs one request to a peer, and logs and reports its outcome.
+//! Performs one request to a peer: encodes the frame, posts it, and decodes the response. Both
+//! sending threads of a peer (urgent and bulk) use it.
 //!
-//! It checks the response's cluster, sender and receiver. The caller decides whether to retry.
+//! The response's cluster, sender and receiver are checked. Each outcome is recorded in the peer's
+//! status, and changes in reachability are logged and reported to the node. The caller decides
+//! whether to retry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +21,7 @@ use crate::stats::{self, Stat};
 use crate::storage::Reader;
 use crate::util::hex;
 
-/// Characters kept of an error response. All of Quorlite's own messages fit.
+/// Maximum number of characters kept from an error response. All of Quorlite's own messages fit.
 const REFUSAL_LETTERS: usize = 400;
 
 /// The state shared by all peer threads.
@@ -28,7 +31,8 @@ pub(super) struct OutboundState {
     pub(super) source: Arc<dyn SnapshotSource>,
     pub(super) bodies: Arc<dyn BodySource>,
     pub(super) events: Arc<dyn Events>,
-    /// Incremented whenever the leader's pending work is withdrawn.
+    /// Incremented whenever the leader's pending work is withdrawn, so that the sending threads can
+    /// recognise work that was queued earlier.
     pub(super) epoch: AtomicU64,
 }
 
@@ -41,10 +45,14 @@ impl OutboundState {
 /// A peer's decoded response.
 #[derive(Debug)]
 pub(super) enum PeerReply {
+    /// An empty response. A Raft reply may follow as a separate request.
     Nothing,
     Message(Message, Option<HistoryTag>),
+    /// The peer has received this many bytes of the transfer.
     Have(u64),
+    /// The peer has stored the whole detached body (a file that an entry refers to by SHA-256).
     Held,
+    /// The peer needs the body with this SHA-256 before it can accept the append.
     BodyNeeded(String),
 }
 
@@ -63,6 +71,7 @@ pub(super) struct PeerConnection {
     pub(super) peer: Arc<Peer>,
     lane: Lane,
     client: PeerHttpClient,
+    /// The buffer of the last frame, kept for reuse.
     memory: Vec<u8>,
 }
 
@@ -83,7 +92,7 @@ impl PeerConnection {
         }
     }
 
-    /// Sends and waits for the answer.
+    /// Sends one frame and waits for the response.
     pub(super) fn exchange(
         &mut self,
         path: &str,
@@ -152,9 +161,11 @@ impl PeerConnection {
         }
     }
 
+    /// Reconnects if the peer's address has changed.
     fn follow_address(&mut self) {
         let address = self.peer.address();
-        // Compare pointers: every change aborts the client, even if the address has changed back.
+        // Compare pointers rather than text, because every change aborts the client, even if the
+        // address has since changed back.
         if !Arc::ptr_eq(&address, &self.client.address) {
             self.client.address = address;
             self.reconnect();

@@ -1,4 +1,7 @@
-//! A frame: the body of one request or response between nodes.
+//! Encodes and decodes a frame: the HTTP body of one request or response between nodes.
+//!
+//! A frame consists of an envelope that identifies the cluster, the sender and the receiver, the
+//! fields of its kind, and a checksum:
 //!
 //! | offset | size | field |
 //! |-------:|-----:|-------|
@@ -62,7 +65,8 @@ pub(super) enum BadFrame {
     Content(u8),
 }
 
-/// Parses the start of a frame, so that it can be refused early. Does not verify the checksum.
+/// Parses the envelope and kind from the start of a frame, so that the frame can be refused early.
+/// Does not verify the checksum.
 pub(super) fn peek(bytes: &[u8]) -> Result<(FrameEnvelope, u8), BadFrame> {
     let (envelope, kind, _) = open(bytes)?;
     Ok((envelope, kind))
@@ -106,7 +110,7 @@ fn open(bytes: &[u8]) -> Result<(FrameEnvelope, u8, FrameDecoder<'_>), BadFrame>
 pub(super) struct FrameEncoder(Vec<u8>);
 
 impl FrameEncoder {
-    /// Begins a frame in `memory`, which is emptied first.
+    /// Begins a frame in `buffer`, which is cleared first.
     pub(super) fn begin(envelope: &FrameEnvelope, kind: u8, mut memory: Vec<u8>) -> Self {
         let FrameEnvelope { term, membership_index, cluster, from, to } = envelope;
         memory.clear();
@@ -193,7 +197,7 @@ impl<'a> FrameDecoder<'a> {
         self.0.split_off(..count)
     }
 
-    /// Everything that is left.
+    /// Consumes and returns all remaining bytes.
     pub(super) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }

@@ -1,16 +1,18 @@
-//! Fuzz target: frames, with and without a valid checksum, and the header that comes with them.
+//! Fuzz target for node-to-node frames, with and without a valid checksum, and for the `HistoryTag`
+//! header that accompanies them.
 
 use super::frame::{self, VERSION};
 use crate::raft::HistoryTag;
 
 pub(crate) fn frame(data: &[u8]) {
-    // First as raw, untrusted input.
+    // First treat the data as raw, untrusted input.
     frame::peek(data).ok();
     frame::decode(data).ok();
     if let Some(tag) = str::from_utf8(data).ok().and_then(HistoryTag::parse) {
         assert_eq!(HistoryTag::parse(&tag.to_string()), Some(tag), "a tag is read as written");
     }
 
+    // Then add a valid prefix and checksum, so that the fields are parsed too.
     let mut sealed = [b"QLT", [VERSION].as_slice(), data].concat();
     sealed.extend(crc32c::crc32c(&sealed).to_le_bytes());
     let Ok((envelope, contents)) = frame::decode(&sealed) else { return };

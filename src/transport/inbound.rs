@@ -1,8 +1,14 @@
-//! Validates requests from other nodes and passes them to an [`Inbox`].
+//! The HTTP handler for `/raft/`: validates requests from other nodes and passes them to an
+//! [`Inbox`].
 //!
-//! It checks the secret before reading the body. It then checks version, cluster, receiver and
-//! sender from the first bytes. Last it reads the rest and checks the checksum and the contents. A
-//! failed check only increments a counter and returns an error message.
+//! The checks are ordered so that a bad request is refused as early as possible. The secret is
+//! checked before the body is read. Version, cluster, receiver and sender are checked from the
+//! first bytes. Only then is the rest read, and its checksum and contents verified. A failed check
+//! only increments a counter and returns an error message.
+//!
+//! The handler waits for the node's Raft reply, so that the reply can travel in the HTTP response.
+//! It holds back an append until this node has the detached bodies (files referred to by SHA-256)
+//! that the entries need.
 
 use std::io::{ErrorKind, Read as _};
 use std::sync::Arc;
@@ -39,7 +45,7 @@ const TRANSFER_BYTES_MAX: u64 =
 /// The most memory reserved for a request before its bytes arrive. Most requests fit.
 const RESERVED_BYTES: u64 = PIECE_BYTES as u64 + 4096;
 
-/// Answers the requests of other nodes whose path begins with `/raft/`.
+/// Handles the requests from other nodes whose path begins with `/raft/`.
 pub struct Inbound {
     own: Arc<Own>,
     log: Reader,
@@ -125,7 +131,8 @@ impl Inbound {
         Ok(self.reply(&envelope, answer))
     }
 
-    /// Checks cluster, receiver and sender. Returns a `Removed` answer for a former member.
+    /// Checks cluster, receiver and sender. Returns `None` for a member, and a `Removed` reply for
+    /// a former member.
     fn check_sender(&self, envelope: &FrameEnvelope) -> Result<Option<InboundReply>, InboundError> {
         let cluster = self.own.cluster();
         if cluster.is_empty() {
@@ -278,8 +285,9 @@ impl Inbound {
         };
         let message = Message { term: envelope.term, payload };
         let (slot, receiver) = ReplySlot::open();
-        // An open channel would swallow the node's next message to the sender, such as the request
-        // for a vote that follows `TimeoutNow`. So close it first if nobody will read it.
+        // An open channel would swallow the node's next message to the sender, such as the vote
+        // request that follows `TimeoutNow`. Close the channel first if this request will not read
+        // it.
         let receiver = (!wait_max.is_zero()).then_some(receiver);
         self.inbox.deliver_tagged(envelope.from.clone(), message, entries, tag, slot);
         receiver.map_or(InboundReply::Nothing, |receiver| wait_for(&receiver, wait_max))
@@ -347,11 +355,12 @@ impl Drop for LargeMessagePermit<'_> {
     }
 }
 
-/// The first body that these entries refer to and this node lacks. Skips entries that are already
-/// in the log or compacted, because their bodies may have been consumed.
+/// Returns the first body that these entries refer to and this node does not have. Skips entries
+/// that are already in the log or compacted, because their bodies may have been consumed.
 pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) -> Option<Digest> {
     let start = log.start().index;
-    // If a term was used twice, the log may have other entries under the same term and index.
+    // If a term was used twice, the log may have different entries under the same term and index. A
+    // differing no-op, which begins each leadership, reveals that.
     let is_other_noop = |entry: &&Entry| {
         entry.kind == EntryKind::Noop
             && log.term_at(entry.id.index) == Some(entry.id.term)
@@ -369,7 +378,8 @@ pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) ->
     entries.iter().find_map(missing)
 }
 
-/// Converts entries for the core; `None` if a membership entry cannot be parsed.
+/// Converts entries to the form that the Raft core needs. Returns `None` if a membership entry
+/// cannot be parsed.
 pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
     let head = |entry: &Entry| {
         let content = match entry.kind {

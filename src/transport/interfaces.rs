@@ -1,7 +1,13 @@
 //! The traits that connect the transport to the rest of the node.
 //!
-//! The hidden methods whose names end in `_tagged` also carry a [`HistoryTag`]. Their default is to
-//! drop it, so that implementations which were written for release 0.6.0 keep working.
+//! The node sends through `Outbound`, and learns the results through `Events`. It receives requests
+//! through `Inbox`. `SnapshotSource` and `BodySource` supply the data of outgoing transfers. A
+//! *body* here is a detached body: a file that a log entry refers to by SHA-256 instead of
+//! containing it.
+//!
+//! The hidden methods whose names end in `_tagged` also carry a [`HistoryTag`], which describes the
+//! sender's committed history. By default they drop the tag, so that implementations written for
+//! release 0.6.0 keep working.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -33,7 +39,8 @@ pub trait Events: Send + Sync {
     /// The peer has stored this body durably.
     fn body_held(&self, to: &NodeId, sha256: &str);
 
-    /// The peer has no disk space for this body. It is asked again until the body is withdrawn.
+    /// The peer has no disk space for this body. The transfer is retried until the body is
+    /// withdrawn.
     fn body_refused(&self, to: &NodeId, sha256: &str) {
         let _ = (to, sha256);
     }
@@ -104,7 +111,7 @@ pub trait Outbound: Send {
     /// Cancels the leader's pending work, but keeps open snapshots briefly in case of re-election.
     fn suspend(&self);
 
-    /// Time since a peer last answered anything; `None` if it never did.
+    /// Time since a peer's last response; `None` if it has never responded.
     fn silent_for(&self, id: &NodeId) -> Option<Duration>;
 
     /// Checks whether a peer's process is listening.
@@ -145,7 +152,7 @@ pub struct SnapshotStream {
 
 /// Provides the detached bodies to send to peers.
 pub trait BodySource: Send + Sync {
-    /// Returns a body's length and its open file, or `SrvLookupError` if it does not exist.
+    /// Returns a body's length and its open file, or a `NotFound` error if it does not exist.
     fn open(&self, sha256: &str) -> io::Result<(u64, File)>;
 }
 
@@ -178,8 +185,8 @@ pub trait Inbox: Send + Sync {
     }
 
     /// Delivers a message, with its entries if it is an append. Send the reply to `reply`. If that
-    /// fails, the request has timed out, and the reply must go as a separate message. Drop `reply`
-    /// to end the request without one.
+    /// fails, the request has timed out, and the reply must be sent as a separate message. Drop
+    /// `reply` to end the request without a reply.
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>);
 
     #[doc(hidden)]
@@ -194,13 +201,13 @@ pub trait Inbox: Send + Sync {
         self.deliver(from, message, entries, reply.message);
     }
 
-    /// Whether a body is held, or not needed any more.
+    /// Whether this node has the body, or no longer needs it.
     fn holds_body(&self, sha256: &str) -> bool;
 
     /// Reads the stored body of an entry that was sent in pieces.
     ///
     /// # Errors
-    /// `SrvLookupError` if it is missing or corrupt. `Unsupported` if only whole entries are
+    /// `NotFound` if the body is missing or corrupt. `Unsupported` if only whole entries are
     /// accepted.
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
         let _ = sha256;
@@ -243,7 +250,7 @@ pub trait Inbox: Send + Sync {
     }
 }
 
-/// Takes the response to an open request. It is public only because [`Inbox`] mentions it.
+/// The slot for the response to an open request. It is public only because [`Inbox`] mentions it.
 pub struct ReplySlot {
     message: Sender<Message>,
     tag: Arc<OnceLock<HistoryTag>>,
@@ -263,12 +270,12 @@ impl ReplySlot {
         (slot, ReplyReceiver { message, tag })
     }
 
-    /// A slot whose receiver takes no tag.
+    /// Creates a slot whose receiver gets only the message, without a tag.
     pub(crate) fn from_sender(message: Sender<Message>) -> Self {
         Self { message, tag: Arc::default() }
     }
 
-    /// Returns the message if the request no longer waits.
+    /// Sends the response. Returns the message to the caller if the request is no longer waiting.
     pub(crate) fn fill(self, message: Message, tag: HistoryTag) -> Option<Message> {
         self.tag.get_or_init(|| tag);
         self.message.try_send(message).err().map(crossbeam_channel::TrySendError::into_inner)
@@ -292,9 +299,9 @@ pub struct ReceivedSnapshot {
     pub settings: Vec<u8>,
     /// The path of its file.
     pub path: PathBuf,
-    /// Its length.
+    /// The file's length in bytes.
     pub bytes: u64,
-    /// Its SHA-256, in lower-case hexadecimal.
+    /// The file's SHA-256, in lower-case hexadecimal.
     pub sha256: String,
 }
 
@@ -303,11 +310,11 @@ pub struct ReceivedSnapshot {
 pub struct PeerStatus {
     /// The node's ID.
     pub id: NodeId,
-    /// Its Raft address.
+    /// The node's Raft address.
     pub address: String,
-    /// Whether the last attempt got through; `None` before the first.
+    /// Whether the last request reached the node; `None` before the first request.
     pub is_reachable: Option<bool>,
-    /// Time since it last answered.
+    /// Time since the node's last response.
     pub last_contact: Option<Duration>,
     /// The most recent error.
     pub last_error: Option<String>,

@@ -1,11 +1,16 @@
 //! The transport's size limits and timeouts, with their reasons.
+//!
+//! Each peer has an *urgent* connection for heartbeats and votes, and a *bulk* connection for
+//! appends and transfers. A transfer sends a snapshot or a *body* (a file that a log entry refers
+//! to by SHA-256) in *pieces*, one per request.
 
 use std::time::Duration;
 
 use crate::storage::BODY_BYTES_MAX;
 
-/// The maximum size of an append's entries, unless a single entry is larger. Less costs throughput
-/// on high-latency links. More delays later requests and takes memory on both sides.
+/// The maximum size of an append's entries, unless a single entry is larger. A lower limit would
+/// cost throughput on high-latency links. A higher limit would delay later requests and use more
+/// memory on both sides.
 pub const APPEND_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum message size: the largest log entry plus framing.
@@ -21,7 +26,8 @@ pub(super) const ANSWER_BYTES_MAX: u64 = 64 << 10;
 /// The maximum response size for [`super::call()`]. It fits the member list of a large cluster.
 pub(super) const CALL_BYTES_MAX: u64 = 1 << 20;
 
-/// The maximum length of a cluster ID, or a node ID with its incarnation. It is sent as one byte.
+/// The maximum length of a cluster ID, or of a node ID with its incarnation (the random id of its
+/// data directory). The length is sent as one byte.
 pub const NAME_BYTES_MAX: usize = 255;
 
 /// The maximum size of a snapshot's membership or settings. It fits a thousand members.
@@ -34,11 +40,12 @@ pub const PIECE_BYTES: usize = 1 << 20;
 /// The size of the first piece, before the link's speed is known: a few seconds on a slow link.
 pub(super) const PIECE_BYTES_FIRST: usize = 64 << 10;
 
-/// A larger entry is resent in pieces after a loss, or an unstable link might never deliver it. A
-/// smaller entry is cheaper to resend whole.
+/// An entry larger than this is resent in pieces after a loss, because an unstable link might
+/// otherwise never deliver it. A smaller entry is cheaper to resend whole.
 pub(super) const ENTRY_BYTES_WHOLE: usize = PIECE_BYTES_FIRST;
 
-/// The lower bound for pacing. Below it, headers and round trips cost more than resending does.
+/// The lower bound of the adaptive request size. Below it, headers and round trips cost more than
+/// resending does.
 pub(super) const AT_A_TIME_MIN: usize = 16 << 10;
 
 /// A request that completes within this time doubles the size of the next one.
@@ -104,8 +111,9 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 /// The TCP keepalive idle time and interval. Two or three probes fit into `UNACKNOWLEDGED_MAX`.
 pub(super) const KEEPALIVE_EVERY: Duration = Duration::from_secs(4);
 
-/// How long the receiver waits for its core's reply to an urgent message. A vote's sync fits. A
-/// longer wait would delay later messages, so a late reply is sent as a separate request.
+/// How long the receiver waits for its Raft core's reply to an urgent message. This is enough to
+/// sync a vote. A longer wait would delay later messages, so a late reply is sent as a separate
+/// request.
 pub(super) const URGENT_REPLY_MAX: Duration = Duration::from_millis(100);
 
 /// How long the receiver waits for its core's reply to an append: a bit less than `BULK_MAX`.

@@ -1,9 +1,13 @@
-//! The outbound side: two connections per peer, each with its own thread.
+//! The outbound side of the transport: two connections per peer, each with its own thread.
 //!
-//! The consensus thread calls these methods, so they never wait for a peer. A full queue refuses or
-//! drops work, which Raft tolerates.
+//! The *urgent* connection carries heartbeats and votes. The *bulk* connection carries appends,
+//! snapshots and bodies (files that log entries refer to by SHA-256), so that a long transfer never
+//! delays a heartbeat.
 //!
-//! The thread of the urgent connection is here too. It sends one message at a time, in order.
+//! The consensus thread calls the methods of `Links`, so they only queue work and never wait for a
+//! peer. A full queue refuses or drops work, which Raft tolerates.
+//!
+//! The loop of the urgent thread is in this file too. It sends one message at a time, in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +31,7 @@ use crate::storage::{Entry, Reader};
 /// The request path for Raft messages.
 pub(super) const MESSAGE_PATH: &str = "/raft/message";
 
-/// The connections to all peers, and their threads. Dropping it ends them.
+/// The connections to all peers, and their threads. Dropping this value stops the threads.
 pub struct Links {
     shared: Arc<OutboundState>,
     peers: BTreeMap<NodeId, Arc<Peer>>,
@@ -104,8 +108,8 @@ impl Links {
         self.snapshot_tagged(to, term, membership_index, None);
     }
 
-    /// Queues a body ahead of its entry. It is retried until the peer has it or it is withdrawn.
-    /// Returns false if the peer is unknown or its queue is full.
+    /// Queues a body ahead of its entry. The transfer is retried until the peer has the body or the
+    /// body is withdrawn. Returns false if the peer is unknown or its queue is full.
     pub fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
         self.peers.get(to).is_some_and(|peer| peer.order_body(sha256))
     }
@@ -134,7 +138,7 @@ impl Links {
         self.peers.values().for_each(|peer| peer.withdraw(kept));
     }
 
-    /// Time since this peer last answered anything; `None` if it never did.
+    /// Time since this peer's last response; `None` if it has never responded.
     pub fn silent_for(&self, id: &NodeId) -> Option<Duration> {
         self.peers.get(id)?.silent_for()
     }

@@ -1,7 +1,8 @@
-//! Carries Raft messages, detached bodies and snapshots between nodes.
+//! Carries Raft messages, snapshots and detached bodies (large files that log entries refer to by
+//! SHA-256) between nodes, as checksummed frames over HTTP.
 //!
 //! Delivery is best effort: messages may be lost, duplicated or delayed. A message that is
-//! delivered is complete and unaltered, and comes from the member that it names.
+//! delivered is complete and unaltered, and comes from the member that it names as its sender.
 //!
 //! ```text
 //!   consensus thread                    another node
@@ -19,32 +20,33 @@
 //! | file | contents |
 //! |---|---|
 //! | `interfaces` | the traits between transport and node (read this first) |
-//! | `own` | this node's identity and the cluster secret |
+//! | `local_node` | this node's identity and the cluster secret |
 //! | `frame`, `contents` | the wire format: envelope, kinds, primitive fields |
 //! | `links`, `peer` | the outbound side: all peers; one peer's queues and status; the thread of the urgent connection |
 //! | `bulk`, `sending` | the thread of the bulk connection: appends; bodies; snapshots; adaptive request sizes |
 //! | `quiescence` | the agreement on fewer heartbeats in an idle cluster |
-//! | `exchange`, `client` | one request; the HTTP client; its socket |
+//! | `exchange`, `client` | one request; the HTTP client and its socket |
 //! | `inbound`, `receiving` | the inbound side: validation; partial files |
 //! | `call` | small JSON calls |
 //! | `limits` | size limits and timeouts |
 //!
 //! # Two connections
 //!
-//! Each peer has an urgent connection for urgent messages (heartbeats, votes, read rounds) and a
-//! bulk connection for large ones. Each has its own thread and sends one request at a time. So a
-//! slow peer or a long transfer delays neither other peers nor heartbeats. The HTTP client never
-//! retries a request or reuses a failed connection.
+//! Each peer has an urgent connection for small, time-critical messages (heartbeats, votes, read
+//! rounds) and a bulk connection for large messages. Each connection has its own thread and sends
+//! one request at a time, so a slow peer or a long transfer delays neither other peers nor
+//! heartbeats. The HTTP client never retries a request or reuses a failed connection.
 //!
-//! On the bulk connection, appends have priority over pieces of bodies and snapshots. A node
-//! refuses an append that refers to a detached body that it lacks. The sender then transfers the
-//! body and retries. So no node appends such an entry without its body.
+//! On the bulk connection, appends have priority over chunks of bodies and snapshots. A node
+//! refuses an append that refers to a detached body that it does not have. The sender then
+//! transfers the body and retries, so no node ever appends an entry without its body.
 //!
 //! # Transfers
 //!
-//! The receiver first checks for disk space. Each piece is a checksummed frame, and each response
-//! gives the offset received, so a transfer can resume. The receiver hashes the data while writing
-//! it. It accepts the file only after the SHA-256 matches and the file is synced.
+//! Bodies and snapshots are sent in chunks, which the code calls *pieces*. The receiver first
+//! checks for disk space. Each piece is a checksummed frame, and each response reports the offset
+//! received, so that a transfer can resume. The receiver hashes the data while writing it, and
+//! accepts the file only after the SHA-256 matches and the file is synced.
 //!
 //! # Invariants
 //!

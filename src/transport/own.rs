@@ -1,4 +1,10 @@
-//! This node's identity and the cluster secret.
+//! This node's identity and credentials towards its peers (`Own`), and the cluster secret
+//! (`Secret`).
+//!
+//! The outbound side of the transport reads them to address and authenticate its requests, and the
+//! inbound side to decide which requests to accept. `Own` also fences off leaders and candidates
+//! that predate a manual change of the membership, and logs rate-limited warnings about refused
+//! peers.
 //!
 //! The secret is never printed and is compared in constant time.
 
@@ -25,12 +31,12 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// The header that carries a [`crate::raft::HistoryTag`], in requests and responses. It is no part
-/// of the frame, because releases up to 0.6.0 refuse a frame with further fields.
+/// The header that carries a [`crate::raft::HistoryTag`], in requests and responses. The tag is not
+/// part of the frame, because releases up to 0.6.0 refuse a frame with additional fields.
 pub(super) const HISTORY_HEADER: &str = "x-quorlite-history";
 
-/// The refusal of a message from another cluster. A sender of release 0.3.0 recognises it by these
-/// words.
+/// The error text for a message from another cluster. It must not change, because a sender of
+/// release 0.3.0 recognises the error by these words.
 pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";
 
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
@@ -49,7 +55,8 @@ pub struct Own {
     complained_at: Mutex<Option<Instant>>,
     /// The time of the last warning about another cluster.
     mistaken_at: Mutex<Option<Instant>>,
-    /// The first node of another cluster that has called a member with this node's name here.
+    /// The first node of another cluster that has addressed this node as its own member with the
+    /// same id.
     missed_by: OnceLock<String>,
     /// The term of the last known manual recovery; 0 if none.
     recovery: AtomicU64,
@@ -122,7 +129,8 @@ impl Own {
         self.recovery.load(Ordering::Acquire)
     }
 
-    /// Whether this [`RECOVERY_HEADER`] value is recent enough. A missing or invalid one passes.
+    /// Whether the sender of this [`RECOVERY_HEADER`] value knows of the last manual recovery. A
+    /// missing or invalid value is accepted.
     pub(super) fn shares_recovery(&self, header: Option<&str>) -> bool {
         let known = header.and_then(|text| text.parse::<Term>().ok());
         known.is_none_or(|known| known >= self.fence.load(Ordering::Acquire))
@@ -148,7 +156,7 @@ impl Own {
     }
 
     /// Logs a rate-limited warning about a bad secret. The sender may be a misconfigured member,
-    /// which this node can call but never hears from.
+    /// which this node can call but whose own requests are all refused.
     pub fn complain(&self, address: IpAddr, header: Option<&str>) {
         if !is_due(&self.complained_at) {
             return;
@@ -161,13 +169,14 @@ impl Own {
         );
     }
 
-    /// Returns a node of another cluster that has taken this node for its member of the same name.
+    /// Returns a node of another cluster that has mistaken this node for its member with the same
+    /// id.
     pub(crate) fn missed_by(&self) -> Option<&str> {
         self.missed_by.get().map(String::as_str)
     }
 
-    /// Records that another cluster takes this node for its member `to`. The warning is
-    /// rate-limited.
+    /// Records that the node `from` of another cluster has mistaken this node for its member `to`,
+    /// and logs a rate-limited warning.
     pub(crate) fn complain_of_cluster(&self, from: &str, to: &str) {
         if id_of(to) == id_of(&self.id) {
             self.missed_by.get_or_init(|| id_of(from).to_owned());
@@ -183,7 +192,7 @@ impl Own {
     }
 }
 
-/// Strips the incarnation from a Raft ID.
+/// Strips the incarnation (the random id of the data directory) from a Raft ID.
 pub(crate) fn id_of(node: &str) -> &str {
     node.rsplit_once('/').map_or(node, |(id, _)| id)
 }

@@ -1,4 +1,9 @@
-//! One peer's queues and status, shared between its two threads and their callers.
+//! One peer's outgoing queues and status, shared between the consensus thread and the peer's two
+//! sending threads.
+//!
+//! The consensus thread queues work through `Links`. The *urgent* thread takes small messages such
+//! as heartbeats, and the *bulk* thread takes appends, snapshots and bodies (files that log entries
+//! refer to by SHA-256). All queues are bounded, and at most one append is queued or in flight.
 //!
 //! The single lock is held briefly, and never during I/O or an event callback.
 
@@ -18,7 +23,7 @@ use crate::storage::Entry;
 /// would otherwise fill the disk. Further errors appear only in the status.
 const REASONS_MAX: usize = 8;
 
-/// Which of a peer's two connections.
+/// Identifies one of a peer's two connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     /// For small urgent messages.
@@ -39,9 +44,11 @@ pub(super) struct MessageOrder {
 #[derive(Clone, Debug)]
 pub(super) struct AppendOrder {
     pub(super) append: Append,
+    /// Entries directly after `append.prev`, which then need not be read from the log.
     pub(super) recent: Vec<Entry>,
     pub(super) membership_index: Index,
     pub(super) tag: Option<HistoryTag>,
+    /// The value of `OutboundState::epoch` when the append was queued.
     pub(super) epoch: u64,
 }
 
@@ -97,7 +104,7 @@ struct PeerQueues {
     abort_handles: [Option<Agent>; 2],
     /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],
-    /// How often the peer has become reachable.
+    /// How often the peer has become reachable. A change wakes a thread from its pause.
     returns: u64,
     last_contact: Option<Instant>,
     /// The errors logged since the peer last became reachable.
@@ -186,7 +193,8 @@ impl Peer {
         state.bodies.clear();
         state.snapshot = None;
         state.kept_until = Some(Instant::now() + kept);
-        // Abort a long request: an obsolete large entry could occupy a slow link for hours.
+        // Abort a long-running request, because an obsolete large entry could occupy a slow link
+        // for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
         let abort_handle =
@@ -244,7 +252,7 @@ impl Peer {
         self.lock().exchanges[lane as usize] = since;
     }
 
-    /// Waits for work.
+    /// Waits for the next task of the urgent connection.
     pub(super) fn next_urgent(&self, spin: &mut os::SpinWait) -> Urgent {
         let poll = |(): &mut ()| {
             let mut state = self.lock();
@@ -269,8 +277,8 @@ impl Peer {
         }
     }
 
-    /// Waits for work: appends first, then bodies, then a snapshot. If the caller has an open
-    /// transfer and there is no work by `kept_until`, returns `Idle`.
+    /// Waits for the next task of the bulk connection: appends first, then bodies, then a snapshot.
+    /// Returns `Idle` if the caller has an open transfer and there is no work by `kept_until`.
     pub(super) fn next_bulk(&self, holds_open: bool) -> Bulk {
         let mut state = self.lock();
         loop {
@@ -305,7 +313,7 @@ impl Peer {
         self.lock().is_append_out = false;
     }
 
-    /// Completes a snapshot order. Returns false if it was withdrawn or replaced.
+    /// Removes a finished snapshot from the queue. Returns false if it was withdrawn or replaced.
     pub(super) fn snapshot_ended(&self, order: SnapshotOrder) -> bool {
         let mut state = self.lock();
         state.counters.snapshot = None;

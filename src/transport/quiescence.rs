@@ -1,12 +1,13 @@
-//! Quiescence: the nodes of an idle cluster agree on fewer heartbeats. They are then said to rest.
+//! Quiescence: the nodes of an idle cluster agree on fewer heartbeats.
 //!
-//! A leader sends [`REST_HEADER`] with each heartbeat. A follower that holds the whole log and can
-//! do with fewer heartbeats responds with status 204 and the same header. That stands for the reply
-//! `Contents::unchanged_reply`. Any other response is an objection, so an older follower gets every
-//! heartbeat.
+//! A leader sends [`QUIESCE_HEADER`] with each heartbeat. A follower that holds the whole log and
+//! does not need frequent heartbeats responds with status 204 and the same header. That empty
+//! response stands for the Raft reply `FrameContents::unchanged_reply`. Any other response is an
+//! objection, so a follower of an older release gets every heartbeat.
 //!
-//! A resting follower cannot tell from a short silence that its leader has died. It watches the
-//! connection that brings the heartbeats instead, which closes with the leader's process.
+//! A quiescent follower cannot conclude from a short silence that its leader has died. Instead it
+//! watches the connection on which the heartbeats arrive, which closes when the leader's process
+//! exits.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,14 +18,14 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::{http, os};
 
-/// The header with which a leader offers to rest, and a follower agrees.
+/// The header with which a leader offers to send fewer heartbeats, and a follower agrees.
 pub(super) const REST_HEADER: &str = "x-quorlite-rest";
 
 /// How long a follower objects after a read that needed frequent heartbeats. Clients that poll
-/// come back within this time.
+/// repeat their read within this time.
 const HEARTBEATS_WANTED_FOR: Duration = Duration::from_mins(1);
 
-/// The state that the threads of a node share about resting.
+/// The quiescence state that a node's consensus thread shares with the transport's threads.
 #[derive(Debug)]
 pub(crate) struct Quiescence {
     has_objection: AtomicBool,
@@ -33,7 +34,7 @@ pub(crate) struct Quiescence {
     wakeup: (Sender<()>, Receiver<()>),
 }
 
-/// Lives as long as a connection, and then wakes the consensus thread.
+/// Lives as long as a connection, and wakes the consensus thread when the connection closes.
 struct ConnectionGuard(Sender<()>);
 
 impl Drop for ConnectionGuard {
@@ -61,7 +62,7 @@ impl Quiescence {
         self.has_objection.swap(false, Ordering::AcqRel)
     }
 
-    /// On a follower: asks for every heartbeat during the next [`HEARTBEATS_WANTED_FOR`].
+    /// On a follower: requests every heartbeat during the next [`HEARTBEATS_WANTED_FOR`].
     pub(crate) fn want_heartbeats(&self) {
         *os::lock(&self.heartbeats_wanted_at) = Some(os::now());
     }
@@ -83,13 +84,13 @@ impl Quiescence {
             .is_some_and(|heartbeat_link| heartbeat_link.strong_count() > 0)
     }
 
-    /// Holds a message when the consensus thread must wake up.
+    /// Returns the channel that receives a message when the consensus thread must wake up.
     pub(crate) fn wakeup(&self) -> &Receiver<()> {
         &self.wakeup.1
     }
 
     pub(crate) fn wake(&self) {
-        // A full channel has a wake-up already.
+        // If the channel is full, a wake-up is already pending.
         self.wakeup.0.try_send(()).ok();
     }
 }

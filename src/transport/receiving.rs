@@ -1,9 +1,11 @@
-//! Writes incoming pieces of bodies and snapshots to files.
+//! The receiving side of transfers: writes the incoming pieces of snapshots and detached bodies
+//! (files that log entries refer to by SHA-256) to disk. `inbound` calls it after validating each
+//! request.
 //!
 //! A transfer starts only if there is enough disk space. A partial file outlives a broken
 //! connection for a while, so that the sender can resume. A body is renamed to its hash once it is
-//! complete, verified and synced. A snapshot keeps a unique name, because two may be identical and
-//! each consumer removes its own.
+//! complete, verified and synced. A snapshot keeps a unique name instead, because two snapshots may
+//! be identical and each consumer removes its own file.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -71,7 +73,7 @@ pub(super) struct FilePiece<'a> {
 /// All incoming transfers.
 pub(super) struct IncomingTransfers {
     folder: Bodies,
-    /// Whether any transfer may exist. It lets most requests skip the lock.
+    /// Whether any transfer may exist. The flag lets most requests skip the lock.
     is_busy: AtomicBool,
     partials: Mutex<PartialFiles>,
 }
@@ -159,7 +161,8 @@ impl IncomingTransfers {
         Ok(Some(partial))
     }
 
-    /// Starts or resumes a snapshot and returns its offset. Replaces any not from a later term.
+    /// Starts or resumes a snapshot transfer and returns its offset. Replaces another transfer in
+    /// progress, unless that comes from a later term.
     pub(super) fn begin_snapshot(&self, meta: SnapshotMeta) -> Result<u64, InboundError> {
         let mut partials = os::lock(&self.partials);
         if let Some((current, partial)) = &partials.snapshot {
@@ -222,6 +225,8 @@ impl IncomingTransfers {
         drop(partials.snapshot.take_if(|(meta, _)| meta.session == session));
     }
 
+    /// Creates the file for a transfer of `bytes`, if the disk has space for it in addition to the
+    /// running transfers.
     fn begin(
         &self,
         partials: &PartialFiles,
@@ -250,7 +255,8 @@ impl IncomingTransfers {
 }
 
 impl PartialTransfer {
-    /// Writes a piece if it is the next one. Returns the bytes received so far.
+    /// Writes a piece if it begins at the current end of the file. Returns the bytes received so
+    /// far.
     fn take(&mut self, piece: FilePiece<'_>, bytes: u64) -> Result<u64, InboundError> {
         // The transfer has just finished or was abandoned. The sender's next request learns which.
         let Some(staging) = &mut self.staging else { return Ok(0) };
@@ -294,7 +300,7 @@ impl PartialTransfer {
     }
 }
 
-/// Whether a transfer has been idle for longer than `idle_max`. A locked one is in use.
+/// Whether a transfer has been idle for longer than `idle_max`. A locked transfer is in use.
 fn is_idle(partial: &Arc<Mutex<PartialTransfer>>, idle_max: std::time::Duration) -> bool {
     partial.try_lock().is_ok_and(|partial| partial.touched.elapsed() > idle_max)
 }

@@ -1,14 +1,17 @@
-//! Sends a snapshot or a detached body to a peer in pieces, so a broken connection costs one piece.
+//! The sending side of transfers: sends a snapshot or a detached body (a file that a log entry
+//! refers to by SHA-256) to a peer in pieces, so that a broken connection costs only one piece. The
+//! bulk thread calls `step` once per request, and can send appends in between.
 //!
 //! A snapshot's stream cannot seek, so each piece is buffered until the peer confirms it. If the
-//! peer loses its partial file, the transfer starts over. There is no time limit while it makes
-//! progress.
+//! peer loses its partial file, the transfer starts over. There is no time limit while the transfer
+//! makes progress.
 //!
 //! The receiver of a body returns the offset for the next piece. It verifies the hash at the end,
 //! and a mismatch restarts the transfer.
 //!
-//! A broken connection loses the request in flight, and a long request delays those after it. So a
-//! slow or unstable link gets small requests, and a fast link gets the maximum.
+//! A broken connection loses the request in flight, and a long request delays the following
+//! requests. `AdaptiveSize` therefore uses small requests on a slow or unstable link, and the
+//! maximum size on a fast link.
 
 use std::io::{self, Cursor, Read};
 use std::os::unix::fs::FileExt as _;
@@ -186,7 +189,8 @@ impl SnapshotUpload {
         if offset == self.stream.bytes { SnapshotStage::Ending } else { SnapshotStage::Pieces }
     }
 
-    /// Retries until `SNAPSHOT_TIMEOUT` runs out, because an open snapshot blocks checkpoints.
+    /// Returns `Stuck` until there has been no progress for `SNAPSHOT_TIMEOUT`, and then `Failed`,
+    /// because an open snapshot blocks checkpoints.
     fn wait(&self) -> SnapshotStep {
         if self.moved.elapsed() < SNAPSHOT_TIMEOUT {
             SnapshotStep::Stuck
@@ -236,6 +240,7 @@ pub(super) struct BodyUpload {
     offset: Option<u64>,
     /// The highest offset that the peer has reported.
     most: u64,
+    /// How often the peer has rejected the finished body because of a hash mismatch.
     altered: u32,
     piece: Vec<u8>,
     request_size: AdaptiveSize,
@@ -339,7 +344,8 @@ impl BodyUpload {
     }
 }
 
-/// Bytes to send in one exchange; between [`AT_A_TIME_MIN`] and `most`.
+/// The number of bytes to send in one request, adapted to the link's speed and stability. It stays
+/// between [`REQUEST_BYTES_MIN`] and `bytes_max`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AdaptiveSize {
     bytes: usize,
@@ -347,7 +353,7 @@ pub(super) struct AdaptiveSize {
 }
 
 impl AdaptiveSize {
-    /// Begins with `first` bytes at a time.
+    /// Starts with requests of `first` bytes.
     pub(super) fn new(first: usize, most: usize) -> Self {
         Self { bytes: first, most }
     }

@@ -25,7 +25,7 @@ fn entry(index: u64, kind: EntryKind, body: &[u8]) -> Entry {
     Entry { id: EntryId { term: 5, index }, kind, body: Arc::from(body) }
 }
 
-/// One of each kind.
+/// Returns an example of each kind of frame.
 fn all() -> Vec<FrameContents<'static>> {
     let payloads = [
         Payload::PreVote { last: LAST },
@@ -102,7 +102,7 @@ fn nothing_cut_altered_or_longer_is_taken() {
     }
 }
 
-/// Gives altered contents a valid checksum, as a faulty node would.
+/// Replaces the checksum of an altered frame with a valid checksum, as a faulty node would.
 fn resealed(bytes: &[u8]) -> Vec<u8> {
     let body = &bytes[..bytes.len() - 4];
     [body, &crc32c::crc32c(body).to_le_bytes()[..]].concat()

@@ -1,4 +1,8 @@
-//! The files of the outbox. Each is written once and atomically.
+//! The files of the outbox, which stores change data capture events until they are delivered. Each
+//! file is written atomically and never modified in place, except that an evicted segment is
+//! emptied.
+//!
+//! A *group* holds the events of one log entry, or of one part of a large entry.
 //!
 //! ```text
 //! cdc/
@@ -23,7 +27,7 @@ use crate::util::sort;
 /// Version of all three kinds of file.
 const VERSION: u64 = 1;
 
-/// zstd's default. Events repeat their column names and shrink well.
+/// zstd's default compression level. Events repeat their column names, so they compress well.
 const LEVEL: i32 = 3;
 
 /// A position in the stream of events. It is the same on all nodes.
@@ -36,7 +40,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// The position behind all groups of an entry.
+    /// The position after all groups of an entry.
     pub fn end_of(index: Index) -> Self {
         Self { index, part: u32::MAX }
     }
@@ -74,7 +78,7 @@ pub struct Gap {
     pub after: Position,
     /// The last position in the gap.
     pub last: Position,
-    /// False for the time before capture was first turned on.
+    /// Whether events may have been lost. False for the range before capture was first enabled.
     pub is_loss: bool,
 }
 
@@ -126,8 +130,8 @@ pub(super) struct OutboxSegment {
 pub(super) struct OutboxFiles(pub(super) PathBuf);
 
 impl OutboxFiles {
-    /// Returns the covered position and the gaps, or `None` in a new folder. An unreadable file
-    /// counts as missing, which reports a gap.
+    /// Returns the covered position and the gaps, or `None` if the directory is new. An unreadable
+    /// file counts as missing, which makes the caller report a gap.
     pub(super) fn read_state(&self) -> io::Result<Option<(Position, Vec<Gap>)>> {
         let path = self.0.join("state");
         let bytes = match durable::read(&path) {
@@ -151,7 +155,8 @@ impl OutboxFiles {
         durable::replace(&self.0.join("state"), state.to_string().as_bytes())
     }
 
-    /// An unreadable file only causes events to be sent again.
+    /// Returns the confirmed position, or the start of the stream if the file cannot be read. That
+    /// only causes events to be sent again.
     pub(super) fn read_delivered(&self) -> Position {
         let text = fs::read_to_string(self.0.join("delivered")).unwrap_or_default();
         Position::parse(&text).unwrap_or_default()
@@ -192,7 +197,8 @@ impl OutboxFiles {
         Ok(OutboxSegment { last, bytes: packed.len() as u64 })
     }
 
-    /// Returns `None` if the segment is missing or damaged. Other errors may pass.
+    /// Returns `None` if the segment is missing or damaged. Other errors may be temporary, and are
+    /// returned.
     pub(super) fn read_segment(&self, last: Position) -> io::Result<Option<Vec<EventGroup>>> {
         let read = durable::read(&self.path_of(last));
         if read.as_ref().is_err_and(durable::is_bad_block) {

@@ -1,9 +1,17 @@
-//! The outbox: committed change events that the endpoint has not confirmed yet.
+//! The outbox: a queue of committed change data capture (CDC) events that the CDC endpoint has not
+//! confirmed yet.
 //!
-//! Events reach every node in the Raft log. The log alone cannot keep them, because a load, a
-//! snapshot from the leader and a full disk all compact it. So they wait here, in memory at first:
-//! after a crash the log supplies them again. They go to disk only when they pile up, and before a
-//! checkpoint.
+//! Events reach every node in the Raft log. The log alone cannot retain them, because a load (which
+//! replaces the database), a snapshot from the leader and a full disk all compact it. The events
+//! therefore wait here until they are delivered. They are kept in memory at first, because the log
+//! supplies them again after a crash. They are written to disk only when they accumulate, and
+//! before a checkpoint.
+//!
+//! * A *group* holds the events of one log entry, or of one part of a large entry, as JSON. Its
+//!   `Position` is the same on all nodes.
+//! * A *segment* is a compressed file of consecutive groups (see `files`).
+//! * A *gap* is a range of positions that this node does not have, for example because it dropped
+//!   the oldest segments to free space. A read reports a gap instead of skipping it.
 
 mod files;
 #[cfg(test)]
@@ -27,19 +35,21 @@ use crate::raft::Index;
 
 pub use files::{Gap, Position};
 
-/// Groups in memory go to a segment at this size. A segment is read back whole.
+/// The groups in memory are written to a segment when they reach this size. A segment is always
+/// read back whole.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 
 /// Size limit of a batch, unless one event is larger. Many web servers refuse more than 1 MiB.
 pub const BATCH_BYTES: usize = 512 << 10;
 
-/// Segments of this size stay even on a full disk, so that a working endpoint misses nothing.
+/// This many bytes of segments are kept even on a full disk, so that a working endpoint misses no
+/// events.
 const DISK_BYTES_MIN: u64 = 2 << 20;
 
 /// The node's state and limits at startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Opening {
-    /// The last entry in the database.
+    /// The last entry applied to the database.
     pub applied: Index,
     /// The last entry in the log.
     pub last: Index,
@@ -51,14 +61,14 @@ pub struct Opening {
     pub free_bytes_min: u64,
 }
 
-/// Consecutive groups.
+/// Consecutive groups that are delivered together.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch {
     /// The JSON of each group.
     pub groups: Vec<String>,
-    /// No other group exists up to this position.
+    /// The batch contains every group up to this position.
     pub through: Position,
-    /// Whether the batch cannot grow by waiting.
+    /// Whether the batch is complete, so that waiting would not add more groups to it.
     pub is_full: bool,
 }
 
@@ -69,18 +79,20 @@ pub struct Backlog {
     pub delivered: Position,
     /// Bytes in memory and on disk.
     pub bytes: u64,
-    /// Whether neither events nor gaps wait.
+    /// Whether there are no undelivered events and no gaps.
     pub is_empty: bool,
 }
 
-/// The writer thread adds groups, and the delivery thread removes them.
+/// The queue of undelivered events. The writer thread adds groups, and the delivery thread removes
+/// them.
 #[derive(Debug)]
 pub struct Outbox {
     files: OutboxFiles,
     free_bytes_min: u64,
     bytes_max: AtomicU64,
     state: Mutex<Undelivered>,
-    /// The content of the file `delivered`. Its own lock keeps the writer from waiting for a sync.
+    /// The position stored in the file `delivered`. It has a separate lock, so that the writer
+    /// thread does not wait while that file is synced.
     recorded: Mutex<Position>,
     wakeup: (Sender<()>, Receiver<()>),
 }
@@ -88,7 +100,7 @@ pub struct Outbox {
 #[derive(Debug, Default)]
 struct Undelivered {
     delivered: Position,
-    /// Every group up to here is delivered, held, or in a gap.
+    /// Every group up to this position has been delivered, is stored here, or lies in a gap.
     covered: Position,
     gaps: Vec<Gap>,
     segments: VecDeque<OutboxSegment>,
@@ -106,7 +118,8 @@ impl Outbox {
         durable::create_folder(folder)?;
         durable::sweep(folder)?;
         let files = OutboxFiles(folder.to_owned());
-        // Positions behind the log come from lost entries, and new entries will take their place.
+        // Positions beyond the end of the log come from lost entries, and new entries will reuse
+        // them.
         let end = Position::end_of(last);
         let recorded = files.read_delivered();
         let (covered, mut gaps) = files.read_state()?.unwrap_or_else(|| {
@@ -139,12 +152,13 @@ impl Outbox {
         self.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
-    /// The position behind all groups so far.
+    /// The position up to which all groups have been added.
     pub(crate) fn end(&self) -> Position {
         lock(&self.state).covered
     }
 
-    /// Adds a group, unless an earlier attempt or run has added it.
+    /// Adds a group. Does nothing if its position is already covered, as after a retry or a
+    /// restart.
     pub fn push(&self, position: Position, group: String) -> io::Result<()> {
         let mut state = lock(&self.state);
         if state.recent_bytes >= memory::scaled(MEMORY_BYTES_MAX) {
@@ -165,7 +179,8 @@ impl Outbox {
         state.covered = state.covered.max(Position::end_of(index));
     }
 
-    /// Records that the database has reached this entry without the outbox.
+    /// Records that the database has advanced to this entry without adding its events. The skipped
+    /// range becomes a gap.
     pub fn jump_to(&self, index: Index) {
         let mut state = lock(&self.state);
         let gap = Gap { after: state.covered, last: Position::end_of(index), is_loss: true };
@@ -175,7 +190,7 @@ impl Outbox {
         }
     }
 
-    /// Makes the outbox durable. Call it before the database's mark advances.
+    /// Makes the outbox durable. Call this before the database's checkpoint record advances.
     pub fn save(&self) -> io::Result<()> {
         self.write(&mut lock(&self.state))?;
         self.save_delivered()
@@ -192,7 +207,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Returns up to `count` groups behind a position, or the gap that follows it.
+    /// Returns up to `count` groups after the position `after`. The inner `Err` is the gap that
+    /// follows this position, if there is one.
     pub fn read(&self, after: Position, count: usize) -> io::Result<Result<Batch, Gap>> {
         let state = &mut *lock(&self.state);
         let segment = state.segments.iter().map(|segment| segment.last).find(|last| *last > after);
@@ -231,19 +247,19 @@ impl Outbox {
         state.recent_bytes -= state.recent.drain(..count).map(|group| group.1.len()).sum::<usize>();
         while let Some(segment) = state.segments.pop_front_if(|segment| segment.last <= delivered) {
             state.unpacked = Vec::new();
-            // The next start removes a file that stays.
+            // If this fails, the next startup removes the file.
             fs::remove_file(self.files.path_of(segment.last)).ok();
         }
     }
 
-    /// Returns the confirmed position and the amount behind it.
+    /// Returns the confirmed position and the amount of undelivered data.
     pub fn backlog(&self) -> Backlog {
         let state = lock(&self.state);
         let bytes = state.disk_bytes() + state.recent_bytes as u64;
         Backlog { delivered: state.delivered, bytes, is_empty: bytes == 0 && state.gaps.is_empty() }
     }
 
-    /// Waits until a group is added, [`Self::wake`] is called, or the time is over.
+    /// Waits until a group is added, [`Self::wake`] is called, or `time` has elapsed.
     pub fn wait(&self, time: Duration) {
         self.wakeup.1.recv_timeout(time).ok();
     }
@@ -255,7 +271,7 @@ impl Outbox {
 
     fn write(&self, state: &mut Undelivered) -> io::Result<()> {
         debug_assert!(state.recent.is_sorted_by(|a, b| a.0 < b.0), "groups are in stream order");
-        // On a full disk, the new segment needs the space first.
+        // Evict first, because on a full disk the new segment needs the space.
         self.evict_oldest(state)?;
         if let Some((last, _)) = state.recent.last() {
             state.segments.push_back(self.files.write_segment(*last, &state.recent)?);
@@ -269,8 +285,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Empties the oldest segments until the rest takes at most half of the available space. An
-    /// empty file stands for its gap until the state is saved.
+    /// Empties the oldest segments until the rest fits within the size limit and within half of the
+    /// available space. An emptied file marks its gap until the state file is saved.
     fn evict_oldest(&self, state: &mut Undelivered) -> io::Result<()> {
         let mut bytes = state.disk_bytes();
         let free = os::free_bytes(&self.files.0).unwrap_or(u64::MAX);
@@ -304,7 +320,7 @@ impl Undelivered {
     }
 }
 
-/// Takes the first groups behind `after` and up to `end` that fit into a batch.
+/// Returns the first groups after `after` and up to `end` that fit into a batch.
 fn next_batch(all: &[EventGroup], (after, end): (Position, Position), count: usize) -> Batch {
     let rest = &all[all.partition_point(|group| group.0 <= after)..];
     let (mut groups, mut bytes, mut through) = (Vec::new(), 0, after);

@@ -1,4 +1,4 @@
-//! Tests that the outbox returns every group in order, or says that it lacks it.
+//! Tests that the outbox returns every group of change events in order, or reports a gap for it.
 
 use super::*;
 use crate::chance::Random;

@@ -1,11 +1,14 @@
-//! Rebuilds a damaged log from the records that can still be read.
+//! Rebuilds a damaged Raft log from the records that can still be read.
 //!
-//! The new log begins at the checkpoint, so damage before it costs nothing. After it, an entry is
-//! kept only if it provably follows the one before. The caller decides whether to go on without the
-//! rest. Until then, the old log is only read.
+//! The new log begins at the checkpoint (the last entry that is durable in the database file), so
+//! damage before the checkpoint loses nothing. After the checkpoint, an entry is kept only if it
+//! provably follows the previous one. `Salvage` reports what may have been lost, including whether
+//! the node's vote is still known, and the caller decides whether to continue without it. Until
+//! then, the old log is only read.
 //!
-//! The new log has one segment. Renaming it to `mended` commits it. The old segments then move to
-//! `damaged/`, and a start after a crash finishes that.
+//! The new log is written as a single segment in the directory `mending`. Renaming that segment to
+//! `mended` is the commit point. The old segments then move to `damaged/`, and the new segment gets
+//! a regular name. If a crash interrupts these steps, the next startup completes them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,67 +27,70 @@ use crate::memory;
 use crate::os::fs::{self, File};
 use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
 
-/// The folder in which the new log is written.
+/// The directory in which the new log is written.
 pub(crate) const REBUILDING: &str = "mending";
 
-/// The committed new segment, until it has replaced the old ones.
+/// The name of the committed new segment, until it has replaced the old ones.
 const REBUILT: &str = "mended";
 
-/// The folder for the segments of the last damaged log.
+/// The directory that keeps the segments of the last damaged log.
 pub(crate) const DAMAGED: &str = "damaged";
 
 /// Bytes of a segment read at a time.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// Bytes of entries that wait in memory for a sync.
+/// The new log is synced whenever this many bytes of entries are buffered.
 const BATCH_BYTES: usize = 4 << 20;
 
 const ONE_SEGMENT: Options =
     Options { segment_bytes: u64::MAX, ahead_bytes: 0, recent_bytes_max: 0 };
 
-/// What could be read of a log.
+/// The result of reading a damaged log: a new log, and a description of what is missing from it.
 pub(crate) struct Salvage {
-    /// The entries that follow the checkpoint, as far as none is missing.
+    /// The new log, with the entries from the checkpoint up to the first missing one.
     pub(crate) log: Log,
-    /// Where the first damage is.
+    /// A message that locates the first damage, if there is any.
     pub(crate) damage: Option<String>,
-    /// Where entries after the checkpoint were lost that may have been acknowledged.
+    /// A message that locates the loss of entries after the checkpoint that may have been
+    /// acknowledged. `None` if there is no such loss.
     pub(crate) loss: Option<String>,
-    /// Where the last batch is garbled, by a power cut or by later damage.
+    /// A message that is set if the last batch is corrupt, either from a power cut or from later
+    /// damage, or if the watermark file is erased.
     pub(crate) garbled: Option<String>,
-    /// The last readable hard state, in the highest term that any record names.
+    /// The last readable hard state, with the highest term that appears in any record.
     pub(crate) hard_state: HardState,
-    /// No damage can hide a later hard state.
+    /// Whether `hard_state` is certain, because no damaged range can hide a later one.
     pub(crate) is_vote_known: bool,
-    /// The last readable membership, even if it is not in `log`.
+    /// The last readable membership entry, even if it is not in `log`.
     pub(crate) membership: Option<Entry>,
-    /// The device has refused to read some blocks.
+    /// Whether the device failed to read some blocks.
     pub(crate) has_bad_blocks: bool,
-    /// The last entry that the old log is known to have had. `None` if nothing shows its end.
+    /// The last entry that the old log is known to have had. `None` if its end cannot be
+    /// determined.
     pub(crate) known_end: Option<Index>,
     /// The end of the last intact record.
     reached: SegmentOffset,
-    /// The log ends with a broken record, which a power cut may have left.
+    /// Whether the log ends with a bad record that a power cut may have left.
     has_broken_end: bool,
     checkpoint: EntryId,
     /// The index at which the old log ended, as of the last record read.
     end: Index,
-    /// The old log has another entry in the checkpoint's place.
+    /// Whether the old log has a different entry at the checkpoint's index.
     is_foreign: bool,
-    /// The checksum that the next record repeats, if it is known.
+    /// The checksum that the next record must repeat, if it is known.
     chain: Option<u32>,
     unsynced_bytes: usize,
 }
 
 impl Salvage {
-    /// Begins to rebuild the log in `folder`. The caller ends with [`replace`], or removes
-    /// [`REBUILDING`].
+    /// Starts rebuilding the log in `dir`. The caller must finish by calling [`replace`], or by
+    /// removing [`REBUILDING`].
     pub(crate) fn begin(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
         remove_folder(&folder.join(REBUILDING))?;
         Self::read(folder, &folder.join(REBUILDING), checkpoint)
     }
 
-    /// Reads the log in `folder`, and writes what follows `checkpoint` to a new log in `into`.
+    /// Reads the log in `dir`, and writes the entries after `checkpoint` to a new log in `into`.
     pub(crate) fn read(folder: &Path, into: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
         let segments = match folder.join(REBUILT) {
             rebuilt if fs::is_present(&rebuilt) => vec![(1, rebuilt)],
@@ -126,7 +132,7 @@ impl Salvage {
                 checkpoint.term
             ));
         }
-        // The watermark belongs to the segments that `REBUILT` replaces.
+        // If `REBUILT` exists, the watermark belongs to the old segments and does not apply.
         if !fs::is_present(&folder.join(REBUILT)) {
             let last = segments.last().map_or(folder, |(_, path)| path);
             salvage.compare(StoredWatermark::read(folder)?, last);
@@ -136,7 +142,7 @@ impl Salvage {
         Ok(salvage)
     }
 
-    /// The entries after which the segments in `folder` begin, as far as their heads can be read.
+    /// Returns, for each segment in `dir` whose head is readable, the entry after which it begins.
     pub(crate) fn starts(folder: &Path) -> Vec<EntryId> {
         let start = |(_, path): (_, PathBuf)| {
             let file = File::open(path).ok()?;
@@ -147,7 +153,8 @@ impl Salvage {
         segment::list(folder).unwrap_or_default().into_iter().filter_map(start).collect()
     }
 
-    /// Compares the end of the old log, which is in the file `last`, with its watermark.
+    /// Compares the end of the old log with its watermark, the separately stored position up to
+    /// which it was synced. `last` is the path of the last segment.
     fn compare(&mut self, stored: StoredWatermark, last: &Path) {
         let (path, offset) = (last.display(), self.reached.offset);
         let watermark = match stored {
@@ -180,7 +187,7 @@ impl Salvage {
         }
     }
 
-    /// Whether the old log does not lead to the checkpoint.
+    /// Whether the old log ends before the checkpoint, or has a different entry there.
     pub(crate) const fn misses_checkpoint(&self) -> bool {
         self.end < self.checkpoint.index || self.is_foreign
     }
@@ -202,7 +209,7 @@ impl Salvage {
             Err(flaw) => {
                 self.chain = None;
                 self.note_damage(path, 0, flaw);
-                // The name says where the segment begins, but not in which term.
+                // The file name contains the index at which the segment begins, but not the term.
                 let index = segment::index_before(path).unwrap_or(Index::MAX);
                 self.end_at(EntryId { term: self.log.term_at(index).unwrap_or(0), index }, path, 0);
                 window.find_salt().map_err(at)?
@@ -229,7 +236,8 @@ impl Salvage {
                 Err(Flaw::Header) => window.corrected_header(offset, salt)?.ok_or(Flaw::Header),
                 header => header,
             };
-            // A sector that was written to the wrong place holds valid records.
+            // A sector that the device wrote to the wrong position contains valid records, so check
+            // that the header's synced offset is plausible here.
             let is_in_place = |header: &Header| (synced..=offset).contains(&header.synced);
             let header =
                 header.and_then(|it| if is_in_place(&it) { Ok(it) } else { Err(Flaw::Order) });
@@ -318,8 +326,12 @@ impl Salvage {
         Ok(())
     }
 
-    /// Whether an entry follows the new log. Damage may hide that entries were replaced, but one
-    /// leader wrote all entries of a term, and the checkpoint is committed.
+    /// Whether the entry `id` provably follows the new log's entry before it.
+    ///
+    /// Damage may hide a truncation that replaced entries. An entry is therefore accepted only if
+    /// it has the same term as its predecessor (one leader wrote both), or if it has a later term
+    /// and either directly follows the checkpoint (which is committed) or follows the log's last
+    /// entry with no loss in between.
     fn is_next(&self, id: EntryId) -> bool {
         if self.is_foreign {
             return false;
@@ -342,8 +354,8 @@ impl Salvage {
         Ok(())
     }
 
-    /// Handles a record that shows that the old log ended at `id`. If the new log reaches that far,
-    /// earlier damage has cost nothing.
+    /// Handles a record which shows that the old log ended at `id` at that point. If the new log
+    /// reaches that far, the earlier damage has lost no entries.
     fn end_at(&mut self, id: EntryId, path: &Path, offset: u64) {
         self.end = id.index;
         let checkpoint = self.checkpoint;
@@ -363,7 +375,7 @@ impl Salvage {
         }
     }
 
-    /// Notes a byte range that may have held any records.
+    /// Records that an unreadable range is skipped. It may have held any records, including a vote.
     fn skip(&mut self, path: &Path, offset: u64, flaw: Flaw) {
         self.chain = None;
         self.is_vote_known = false;
@@ -384,7 +396,7 @@ fn place(path: &Path, offset: u64, flaw: Flaw) -> String {
     format!("{} is damaged at byte {offset}: {flaw}", path.display())
 }
 
-/// Makes the new log of [`Salvage::begin`] the log in `folder`.
+/// Replaces the log in `dir` with the new log from [`Salvage::begin`].
 pub(crate) fn replace(folder: &Path, mut new: Log) -> io::Result<()> {
     new.sync().map_err(io::Error::other)?;
     let segments = segment::list(&folder.join(REBUILDING))?;
@@ -396,7 +408,8 @@ pub(crate) fn replace(folder: &Path, mut new: Log) -> io::Result<()> {
     finish(folder)
 }
 
-/// Lets a committed new segment replace the old ones, if there is one.
+/// Completes a replacement, if a committed new segment exists: moves the old segments aside and
+/// gives the new one its regular name. Also called at startup.
 pub(crate) fn finish(folder: &Path) -> io::Result<()> {
     let (rebuilt, aside) = (folder.join(REBUILT), folder.join(DAMAGED));
     if fs::is_present(&rebuilt) {
@@ -411,7 +424,7 @@ pub(crate) fn finish(folder: &Path) -> io::Result<()> {
     remove_folder(&folder.join(REBUILDING))
 }
 
-/// The path under which the segment at `path` begins the log in `folder`.
+/// Returns the path that the segment at `path` must have as the first segment of the log in `dir`.
 fn first_segment(folder: &Path, path: &Path) -> io::Result<PathBuf> {
     let file = File::open(path).map_err(|error| durable::at(path, &error))?;
     let head = SegmentWindow::new(file, HEAD_BYTES, WINDOW_BYTES).head()?;

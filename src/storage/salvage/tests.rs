@@ -1,4 +1,4 @@
-//! Damages a log in every place, and checks what is salvaged.
+//! Damages a Raft log at many positions and in several ways, and checks what is salvaged.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ const CHECKPOINT: EntryId = EntryId { term: 2, index: 20 };
 struct Written {
     folder: tempfile::TempDir,
     entries: Vec<Entry>,
-    /// Every entry that the log has ever held, with the one before it.
+    /// Every entry that the log has ever held, each with the ID of its predecessor.
     pairs: Vec<(EntryId, Entry)>,
     files: Vec<(PathBuf, Vec<u8>)>,
 }
@@ -41,7 +41,8 @@ impl Written {
         Self { folder, entries, pairs, files }
     }
 
-    /// Salvages the log while a file has other bytes or none. Returns whether nothing was lost.
+    /// Salvages the log with one file replaced by `bad`, or removed if that is `None`. Returns true
+    /// if nothing was lost.
     fn is_whole_with(&self, (path, good): &(PathBuf, Vec<u8>), bad: Option<&[u8]>) -> bool {
         bad.map_or_else(|| fs::remove_file(path), |bad| fs::write(path, bad)).unwrap();
         let salvage = Salvage::begin(self.folder.path(), CHECKPOINT).unwrap();
@@ -60,7 +61,7 @@ impl Written {
         is_whole
     }
 
-    /// The file and the offset of an entry's body.
+    /// Returns the number of the file that contains `text`, and the offset of the text in it.
     fn place_of(&self, text: &str) -> (usize, usize) {
         let find = |bytes: &[u8]| bytes.windows(text.len()).position(|it| it == text.as_bytes());
         let mut files = self.files.iter().enumerate();
@@ -90,7 +91,7 @@ fn lost_and_misplaced_sectors_cost_nothing_before_the_checkpoint_and_are_never_s
     let written = Written::new();
     let (uncovered, _) = written.place_of("20@2 ");
     assert!(uncovered > 0, "a whole segment is covered");
-    // A loss at the very end cannot be told from a power cut.
+    // Skip the last segment, because a loss at the very end is indistinguishable from a power cut.
     let (_, sealed) = written.files.split_last().unwrap();
     for (number, file) in sealed.iter().enumerate() {
         let mut changes = vec![None];
