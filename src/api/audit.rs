@@ -4,12 +4,13 @@
 //! DELETE /remove id="3" by user "admin" at 192.168.1.20: status 200
 //! ```
 //!
-//! `dispatch` writes the line for every route with `Route::is_administrative`, so a handler
-//! cannot skip it. Query strings and bodies may contain secrets. The line therefore shows only a
-//! fixed list of fields that name an object, and the path from the routing table.
+//! `dispatch` writes the line for every route with `Route::is_administrative`, so a handler cannot
+//! skip it. Query strings and bodies may contain secrets. The line therefore shows only the path
+//! from the routing table, and a fixed list of fields that identify an object.
 //!
 //! A forwarded request is logged twice. The node that the client has called logs the client's
-//! address and says that it has forwarded the request. The leader logs the address of that node.
+//! address and the fact that it has forwarded the request. The leader logs the address of that
+//! node.
 
 use std::fmt::{Display, Write as _};
 use std::net::IpAddr;
@@ -24,7 +25,8 @@ use crate::auth::{Credentials, Users, Verdict};
 use crate::http::{Method, Reply, Request};
 use crate::os;
 
-/// Longer than a host name with a port. A longer value names nothing.
+/// The longest value that is logged. It exceeds a host name with a port, so a longer value cannot
+/// be a valid name.
 const VALUE_BYTES_MAX: usize = 300;
 
 /// The fields of a JSON body that are logged.
@@ -39,18 +41,20 @@ struct LoggedFields {
     dry_run: bool,
 }
 
-/// Who has sent a request.
+/// The sender of a request.
 enum Requester {
     User(String),
-    /// It has sent no credentials, or wrong ones that were not needed.
+    /// The sender has no credentials, or wrong credentials that were not needed.
     Anonymous,
-    /// Its credentials were refused, or were not checked because everybody has the permission.
+    /// The credentials were refused, or were not checked because anonymous callers have the
+    /// permission.
     Unverified,
 }
 
 /// Collects the log line of a running administrative request.
 pub(super) struct AuditRecord {
-    /// Determined before the route runs, which may remove the user or change the password.
+    /// Determined before the handler runs, because the handler may remove the user or change the
+    /// password.
     requester: Mutex<Requester>,
     address: IpAddr,
     origin: RequestOrigin,
@@ -59,7 +63,7 @@ pub(super) struct AuditRecord {
 }
 
 impl AuditRecord {
-    /// `user` is the one whom the route's authorization has verified.
+    /// `user` is the user whom the route's authorisation has verified, if any.
     pub(super) fn new(user: Option<String>, request: &Request<'_>, origin: RequestOrigin) -> Self {
         let credentials = Credentials::read(request.headers_named("Authorization"));
         let requester = match user {
@@ -76,7 +80,8 @@ impl AuditRecord {
         }
     }
 
-    /// Checks the credentials that authorization did not need. A wrong password is throttled.
+    /// Verifies credentials that authorisation did not need to check. A wrong password counts
+    /// towards throttling.
     pub(super) fn verify_user(&self, users: &Users, request: &Request<'_>) {
         let mut requester = os::lock(&self.requester);
         if matches!(*requester, Requester::Unverified) {
@@ -88,7 +93,7 @@ impl AuditRecord {
         }
     }
 
-    /// The user and the address, as the log shows them.
+    /// Describes the user and the address, as they appear in the log.
     pub(super) fn author(&self) -> String {
         let who = match &*os::lock(&self.requester) {
             Requester::User(name) => format!("user {name:?}"),
@@ -102,7 +107,7 @@ impl AuditRecord {
     /// Adds a field to the line. The value is quoted, so that it cannot forge another line.
     pub(super) fn note(&self, name: &str, value: Option<impl Display>) {
         let Some(value) = value.map(|value| value.to_string()) else { return };
-        // A user may give a target's URL, with its secret, in place of its label.
+        // A user may pass the URL of a backup target, including its secret, in place of its label.
         let is_name = value.len() <= VALUE_BYTES_MAX && !value.contains("://");
         let shown = if is_name { &value } else { "..." };
         write!(os::lock(&self.fields), " {name}={shown:?}").ok();

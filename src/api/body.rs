@@ -1,8 +1,8 @@
 //! Reads request bodies and parses the statements in them.
 //!
-//! The body's buffer is reused as the payload of the log entry. It grows with the bytes received,
-//! never with the declared length. The memory budget is asked before each step: before the body is
-//! read, and before it is parsed.
+//! The body's buffer is reused as the payload of the log entry. The buffer grows with the bytes
+//! received, never with the declared length. Memory is reserved from the node's budget before each
+//! of the two steps: reading the body, and parsing it.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::text::{self, Utf8};
 const SMALL_BODY_BYTES_MAX: u64 = 64 * 1024;
 /// Size of each read, and the largest initial capacity of the body buffer.
 const PIECE_BYTES: u64 = 64 * 1024;
-/// The share of each connection covers a request of this weight, so a slow upload cannot delay it.
+/// A request that needs at most this much memory reserves none, because the fixed allowance of its
+/// connection covers it. Such a request therefore never waits behind a slow upload.
 pub(super) const WEIGHT_FREE: u64 = 4 * 1024;
 
 /// The body formats that an endpoint accepts.
@@ -55,8 +56,9 @@ impl Submission {
 }
 
 impl BufferedBody {
-    /// Waits for the memory that parsing takes. `outlives` is for a request that is kept after its
-    /// response.
+    /// Reserves the memory that parsing needs, waiting if necessary. Set `outlives_response` for a
+    /// request that stays in memory after its response, which must reserve memory however small it
+    /// is.
     pub(super) fn reserve_for_parsing(
         self,
         form: BodyFormat,
@@ -84,7 +86,9 @@ pub(super) fn read_small(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
     read_up_to(request, SMALL_BODY_BYTES_MAX, "", |_| Ok(()))
 }
 
-/// `admit` gets the declared length first, and then the length so far.
+/// Reads a body of at most `bytes_max` bytes. `admit` is called with the declared length first, and
+/// then with the length received so far, and can refuse the body. `advice` is appended to the error
+/// for a body that is too large.
 pub(super) fn read_up_to(
     request: &mut Request<'_>,
     bytes_max: u64,

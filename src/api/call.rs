@@ -1,7 +1,9 @@
-//! A request on its way through a route: it waits for memory, is read, and gets its response.
+//! `RouteCall`, the context that every route handler receives, with helpers to reserve memory, read
+//! the body and build responses.
 //!
-//! A request first waits for the memory of its body and statements, then for that of its work.
-//! What can never fit gets 413 at once. Only a wait that takes too long ends with 503.
+//! A request first reserves memory for its body and statements, and then for its work, waiting if
+//! the node's memory budget is exhausted. A request that can never fit gets 413 immediately. A
+//! request gets 503 only if it has waited too long.
 
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -31,24 +33,25 @@ use crate::util::error_code::ErrorCode;
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
 const NO_SPACE: u16 = 507;
 
-/// What a route is given. Its methods for forwarding are in `remote`.
+/// The context of one request, as passed to its handler. The methods for forwarding are in
+/// `remote`.
 pub(super) struct RouteCall<'a, 'c> {
     pub(super) api: &'a Api,
     pub(super) node: &'a Handle,
     pub(super) request: &'a mut Request<'c>,
     pub(super) params: &'a Params,
-    /// What the request has fetched from an archive.
+    /// The files that this request has downloaded from an archive.
     pub(super) downloads: &'a std::sync::OnceLock<crate::restore::Downloads>,
-    /// Makes a hand-over of the leadership wait for this request.
+    /// While this is held, a leadership transfer waits for the request.
     pub(super) admission: Option<Arc<Admission>>,
     /// `None` unless the route is administrative.
     pub(super) audit: Option<&'a AuditRecord>,
 }
 
-/// What a route returns.
+/// The return type of a route handler.
 pub(super) type RouteResult = Result<Reply, EarlyReturn>;
 
-/// Ends a route before its last line.
+/// Lets a handler return early with `?`.
 pub(super) enum EarlyReturn {
     /// A refusal, or the leader's response.
     Reply(Reply),
@@ -72,7 +75,8 @@ impl RouteCall<'_, '_> {
         self.params.has(flag)
     }
 
-    /// Returns a test of whether the client has hung up, or the listed request is killed.
+    /// Returns a function that tests whether the client has disconnected or the request has been
+    /// killed.
     pub(super) fn gone(&self) -> Gone {
         let client = self.request.client.clone();
         let goes_on = running::goes_on();
@@ -83,7 +87,8 @@ impl RouteCall<'_, '_> {
         memory_timeout(self.node.clone(), self.request.client.clone(), self.params)
     }
 
-    /// Waits for the memory that the work begins with.
+    /// Starts a memory job, which accounts for the request's work, with `base` bytes. Waits until
+    /// they are available.
     pub(super) fn job(&self, base: u64) -> Result<MemoryJob, Reply> {
         let refuse =
             |short| running::refusal().map_or_else(|| refusal(short), |why| reply::killed(&why));
@@ -119,7 +124,7 @@ impl RouteCall<'_, '_> {
         Ok(bytes)
     }
 
-    /// Adds a result that the request does not show to its line in the log.
+    /// Adds a result that is not visible in the request to the request's audit log line.
     pub(super) fn log_field(&self, name: &str, value: impl std::fmt::Display) {
         self.audit.inspect(|audit| audit.note(name, Some(value)));
     }
@@ -168,12 +173,12 @@ impl RouteCall<'_, '_> {
         reply::bytes(if self.has(QueryFlag::Pretty) { indent(&compact) } else { compact })
     }
 
-    /// Says that this node has served the request.
+    /// Adds the header that identifies this node as the one that served the request.
     pub(super) fn served(&self, reply: Reply) -> Reply {
         reply.with("X-RQLITE-SERVED-BY", self.api.settings.http_address.clone())
     }
 
-    /// Returns the response of a route, however it ends.
+    /// Runs a handler, and converts its result or early return into the response.
     pub(super) fn run(&mut self, route: impl FnOnce(&mut Self) -> RouteResult) -> Reply {
         match route(self) {
             Ok(reply) | Err(EarlyReturn::Reply(reply)) => reply,
@@ -230,7 +235,8 @@ impl RouteCall<'_, '_> {
     }
 }
 
-/// A request waits for its `timeout`, and no longer than its client.
+/// Builds the limit on waiting for memory: a request waits up to its `timeout`, and only while its
+/// client is connected.
 fn memory_timeout(node: Handle, client: Client, params: &Params) -> MemoryTimeout {
     let is_wanted = move || {
         node.readers().abort_most_stalled();

@@ -1,4 +1,14 @@
-//! Checks the origin and the user of a request, calls its route, and adds the common headers.
+//! The entry point for every API request: runs the checks that all routes share, calls the route's
+//! handler, and adds the common response headers.
+//!
+//! Requests come from clients through the HTTP listener, or from other nodes that forward them. The
+//! steps are, in order:
+//!
+//! 1. Reject browser attacks (`Host` header and cross-site checks), and find the route.
+//! 2. Authorise the user. This happens before the body is read.
+//! 3. Parse the query string.
+//! 4. For a database route, apply the limits on concurrency and memory.
+//! 5. Call the handler, and write the audit log line if the route is administrative.
 
 use super::audit::AuditRecord;
 use super::call::RouteCall;
@@ -22,8 +32,8 @@ use crate::util::error_code::{PAST_BYTES_HEADER, PAST_LOST_HEADER};
 /// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 
-/// Marks the refusals of a node that has to rejoin. It has done nothing, so a client may try
-/// another.
+/// Header on the refusals of a node that has to rejoin the cluster. The request was not executed,
+/// so a client may try another node.
 const OUT: &str = "X-QUORLITE-OUT";
 
 const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
@@ -54,7 +64,9 @@ impl Handler for Api {
 }
 
 impl Api {
-    /// Handles a client's request that may have this node's voucher.
+    /// Handles a client's request and accepts a voucher in it: an `Authorization` value with which
+    /// this node vouches for a user. Requests from the network have any voucher removed first,
+    /// because only a node may create one.
     pub(crate) fn answer_local(&self, request: &mut Request<'_>) -> Reply {
         self.answer_from(request, RequestOrigin::Client)
     }
@@ -120,8 +132,8 @@ impl Api {
         reply
     }
 
-    /// Runs a route, and records its latency, which includes sending a streamed body. A forwarded
-    /// request counts only on the node that its client has asked.
+    /// Runs a route and records its latency, which includes sending a streamed body. A forwarded
+    /// request is measured only on the node that the client has called.
     fn answer_timed(
         &self,
         route: &Route,
@@ -149,7 +161,8 @@ impl Api {
             self.authorize(request, route.permission)
         };
         let audit = route.is_administrative().then(|| {
-            // Checking a password here would throttle callers whose wrong one is otherwise ignored.
+            // Do not verify a password here, because that would throttle callers whose wrong
+            // password is otherwise ignored.
             let user = match &admitted {
                 Ok(()) => self.verified_user(request, route.permission),
                 Err(refusal) if only_lacks_permission(refusal) => self
@@ -178,7 +191,8 @@ impl Api {
             let user = || self.verified_user(request, route.permission).unwrap_or_default().into();
             route.uses_database().then(user)
         });
-        // A forwarding node repeats only what was not done.
+        // Forwarded requests need no check for repeats, because a forwarding node retries only
+        // requests that were not executed.
         if origin == RequestOrigin::Client {
             self.once.check(request)?;
         }
@@ -230,14 +244,16 @@ impl Api {
         })
     }
 
-    /// Fails unless the request's password is right, even if everybody may do what it asks for.
+    /// Fails unless the request's password is correct, even if anonymous callers may make this
+    /// request.
     pub(super) fn identify(&self, request: &Request<'_>) -> Result<(), Reply> {
         let caller = Credentials::read(request.headers_named("Authorization"));
         self.users().map_or(Ok(()), |users| enforce(&users.identify(&caller, request.peer.ip())))
     }
 
-    /// The user of an admitted request. If everybody has the permission, nobody has verified the
-    /// name. Only a session verifies it even then, before any of its SQL runs.
+    /// Returns the user of an authorised request, if the password has been verified. That is not
+    /// the case when anonymous callers have the permission, except for a Hrana session, which
+    /// always verifies the password before it runs any SQL.
     pub(super) fn verified_user(
         &self,
         request: &Request<'_>,
@@ -256,7 +272,8 @@ impl Api {
         reply.headers.push(("X-QUORLITE-VERSION", VERSION.into()));
         reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST".into()));
         let has_users = self.users().is_some();
-        // Without an origin no browser uses the list, so it stays as rqlite's.
+        // Browsers use this list only if an origin is allowed, so otherwise it stays the same as
+        // rqlite's.
         let allowed = match (has_users, &self.settings.allow_origin) {
             (false, None) => "Content-Type",
             (true, None) => "Content-Type, Authorization",
@@ -278,8 +295,8 @@ impl Api {
     }
 }
 
-/// Calls a route for the database, and tells its client of a write that the past could not keep.
-/// That is a header, because some of rqlite's clients refuse an unknown field.
+/// Calls a database route, and warns the client if its write could not be recorded in the undo log.
+/// The warning is a header, because some rqlite clients reject an unknown JSON field.
 fn watching_past(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let keeps = call.has(QueryFlag::KeepPast) || call.request.path.starts_with("/db/archive");
     let past_use = if keeps { PastUse::Keep } else { PastUse::MayShorten };
@@ -291,7 +308,8 @@ fn watching_past(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult 
     reply.map(|reply| if has_loss { reply.with(PAST_LOST_HEADER, PAST_LOST) } else { reply })
 }
 
-/// Calls a route for the database. Those of SQL and backups draw their memory themselves.
+/// Calls a database route within the limit on concurrent requests. Routes that work on whole files
+/// get their memory here, whereas the SQL and backup routes reserve their own.
 fn within_budget(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let client = (call.params.origin == RequestOrigin::Client).then(|| call.request.peer.ip());
     let slot = call.api.database_requests.admit(client).map_err(|_| reply::busy(TOO_MANY))?;
@@ -300,7 +318,9 @@ fn within_budget(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult 
     Ok(reply::holding(reply, slot))
 }
 
-/// Calls a route that works on whole files. Its own message may not tell why SQLite failed.
+/// Calls a route that works on whole files, within a memory job. If the route fails after running
+/// out of memory, reports that instead, because the route's own message may not show why SQLite
+/// failed.
 fn on_files(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let bytes = if route.is_load() { memory::shares().borrowed_by_load() } else { 0 };
     let mut borrowed = call.api.requests.hold();
@@ -333,13 +353,14 @@ fn enforce_with(verdict: &Verdict, denial: &Denial) -> Result<(), Reply> {
     outcome
 }
 
-/// Whether the credentials of a refused request were right.
+/// Whether a refused request had valid credentials, and only the permission was missing.
 fn only_lacks_permission(refusal: &Reply) -> bool {
     let denial = refusal.headers.iter().find(|(name, _)| *name == Denial::HEADER);
     denial.is_some_and(|(_, reason)| *reason != Denial::Login.to_header())
 }
 
-/// The body is empty, as in rqlite. But after `curl -T`, which sends PUT, no output means success.
+/// Builds the 405 response. Its body is empty, as in rqlite, except for `curl -T` (which sends
+/// PUT), whose user would mistake empty output for success.
 fn wrong_method(request: &Request<'_>, route: &Route) -> Reply {
     let is_upload = request.method == Method::Put && route.method == Method::Post;
     if is_upload && mangled::is_from_curl(request) {

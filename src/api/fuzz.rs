@@ -71,7 +71,7 @@ fn survives_the_log(submission: &Submission) {
     assert_eq!(Command::decode(&entry), Ok(command), "the entry says something else");
 }
 
-/// A body of Hrana, and a baton.
+/// Fuzzes the parsing of a Hrana request body and of a baton (a Hrana session token).
 pub(crate) fn hrana(data: &[u8]) {
     for endpoint in [
         HranaEndpoint::Pipeline,

@@ -1,12 +1,14 @@
-//! Notices SQL text that did not arrive as it is in the sender's file, and says how to send it.
+//! Detects SQL text that curl has altered on its way from the sender's file, and tells the user how
+//! to send it correctly.
 //!
-//! `curl -d @FILE` removes all line breaks. What remains is often valid SQL: a `--` comment then
-//! hides the rest of the file, and a value of several lines becomes one line. The server cannot
-//! tell that from text that was written on one line, so it runs the text as it is, and only warns.
+//! `curl -d @FILE` removes all line breaks. The result is often still valid SQL: a `--` comment
+//! then hides the rest of the file, and a multi-line value becomes one line. The server cannot
+//! distinguish this from text that was written on one line, so it runs the text as it is, and only
+//! warns.
 //!
-//! Each warning is a header. Because curl shows no headers by default, the JSON also gets the key
-//! `warning` if statements did not run or the text is a dump. Otherwise it was probably written on
-//! one line, and the output stays as it was released.
+//! Every warning is sent as a header. Because curl shows no headers by default, the JSON also gets
+//! the key `warning` if statements were hidden by a comment or if the text is a dump. Otherwise the
+//! text was probably written on one line, and the body stays as in earlier releases.
 
 use crate::db::class::StatementClass;
 use crate::db::splitter::Splitter;
@@ -38,7 +40,8 @@ pub(super) fn may_be_mangled(request: &Request<'_>, start: &[u8]) -> bool {
         && (is_form || !start.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n')))
 }
 
-/// Whether a body that begins with `start` has something else in place of its first statement.
+/// Whether a body that begins with `start` has something other than SQL in place of its first
+/// statement.
 pub(super) fn is_no_sql(start: &[u8]) -> bool {
     StatementClass::of(&String::from_utf8_lossy(start)) == StatementClass::Unknown
 }
@@ -53,14 +56,16 @@ enum LineDamage {
     HiddenStatements,
 }
 
-/// Examines SQL text as it streams by. It stops early, usually at the end of the first line.
+/// Examines streamed SQL text for signs of removed line breaks. It stops early, usually at the end
+/// of the first line.
 pub(super) struct TextWatch {
     splitter: Splitter,
-    /// As many of the first bytes as [`JOINED_DUMP_START`] has.
+    /// The first bytes of the text, up to the length of [`JOINED_DUMP_START`].
     start: Vec<u8>,
     follows_semicolon: bool,
     has_statement: bool,
-    /// `None` after a line break, and for a sender that does not remove them.
+    /// The worst damage seen so far. It is `None` once a line break has been seen, and for a sender
+    /// other than curl.
     damage: Option<LineDamage>,
 }
 
@@ -77,7 +82,8 @@ impl TextWatch {
     }
 
     pub(super) fn feed(&mut self, bytes: &[u8]) {
-        // Without these bytes, a byte order mark is blank and UTF-16 reads like ASCII.
+        // Skipping NUL and non-ASCII bytes ignores a byte order mark, and makes UTF-16 read like
+        // ASCII.
         for &byte in bytes.iter().filter(|byte| byte.is_ascii() && **byte != 0) {
             if self.has_statement && self.damage.is_none() {
                 return;
@@ -111,7 +117,7 @@ impl TextWatch {
         }
     }
 
-    /// Adds the [`Self::warning`] to the response for the text.
+    /// Adds the [`Self::warning`], if any, to the response.
     pub(super) fn annotate(&self, reply: Reply) -> Reply {
         match self.warning() {
             None => reply,

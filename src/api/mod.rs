@@ -1,33 +1,35 @@
 //! The rqlite-compatible HTTP API.
 //!
-//! `routes` matches a request, `params` validates its query string, and one function handles it.
-//! This module reaches the node only through [`Handle`], never through SQLite, its files or its
-//! sockets. Responses match rqlite's byte for byte wherever clients could notice. They differ where
-//! rqlite loses data or is inconsistent, and each file documents those cases.
+//! The HTTP listener passes each request to `Api`. `routes` matches the request, `params` validates
+//! its query string, and one handler function serves it. This module reaches the node only through
+//! [`Handle`], never through SQLite, its files or its sockets. Responses match rqlite's byte for
+//! byte wherever clients could notice. They differ where rqlite loses data or is inconsistent, and
+//! each file documents those cases.
 //!
-//! | file or folder | purpose |
+//! | module | purpose |
 //! |---|---|
 //! | `dispatch`, `routes` | checks and headers common to all routes; the routing table |
-//! | `call` | what a route is given: its memory, its body, its errors |
+//! | `call` | the context that a handler receives: memory, body and error responses |
 //! | `audit` | the log line of each administrative request |
 //! | `params`, `body` | request parsing |
-//! | `mangled` | warnings about SQL text that curl has changed on its way |
-//! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
-//! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql` |
-//! | `hrana/` | libSQL's protocol, with sessions: `/v2/pipeline` and the routes beside it |
-//! | `backups/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo`, `/backups` |
-//! | `archive/` | `/db/history`, `/db/archive` and the routes below it; `at` and `before` |
-//! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
-//! | `monitoring/` | `/readyz`, `/status`, `/overview`, `/doctor`, `/debug/vars`, `/metrics`, `/licenses` |
-//! | `running/` | `/ps`, `/kill` |
-//! | `console/` | `/console/` |
-//! | `encode/` | results and errors as responses |
-//! | `remote`, `forward/` | forwarding to the leader |
-//! | `scratch` | the temporary database for `/db/inspect` and for an earlier state |
-//! | `offline` | `/db/query` on a file, for the client |
+//! | `mangled` | warnings about SQL text that curl has altered in transit |
+//! | `guards` | limits, the memory budget, CSRF and DNS rebinding |
+//! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql` |
+//! | `hrana` | libSQL's protocol, with sessions: `/v2/pipeline` and related routes |
+//! | `backups` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo`, `/backups` |
+//! | `archive` | `/db/history`, `/db/archive` and the routes below it; `at` and `before` |
+//! | `cluster` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
+//! | `settings` | `/users`, `/settings`, `/backups/targets` |
+//! | `monitoring` | `/readyz`, `/status`, `/overview`, `/doctor`, `/debug/vars`, `/metrics` |
+//! | `running` | `/ps`, `/kill` |
+//! | `console` | `/console/` |
+//! | `encode` | encodes results and errors as responses |
+//! | `remote`, `forward` | forwarding to the leader |
+//! | `temp_db` | the temporary database for `/db/inspect` and for historical states |
+//! | `offline` | `/db/query` on a local file, for the client |
 //!
-//! The thread `queue` owns the batch of queued writes. The thread `activity` samples the last hour.
-//! The thread `differences` compares the members' settings.
+//! The API has three permanent threads. `queue` owns the batch of queued writes, `activity` samples
+//! the statistics of the last hour, and `differences` compares the members' settings.
 
 mod archive;
 mod audit;
@@ -136,7 +138,8 @@ pub struct Settings {
     pub limits: Limits,
     /// TLS configuration for calling other nodes; `None` for plain TCP.
     pub caller: Option<Arc<Caller>>,
-    /// The users of the box's file. With `None`, the node is open until the cluster closes it.
+    /// The users from this host's users file. With `None`, the node requires no authentication
+    /// until the cluster's own users enable it.
     pub users: Option<Arc<Users>>,
     /// Extra settings that `/status` shows under `store`, with rqlite's key names.
     pub store: BTreeMap<&'static str, Value>,
@@ -147,7 +150,7 @@ pub struct Settings {
 /// Produces one section of `/status`. It must not block.
 type StatusSection = Box<dyn Fn() -> Value + Send>;
 
-/// Lists what is wrong now with the files and flags that only the server knows.
+/// Lists the current problems with those files and flags that only the `server` module knows about.
 pub(crate) type FindingSource = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
 
 /// The handler for client requests.
@@ -158,19 +161,19 @@ pub struct Api {
     /// The Raft listener's counters.
     nodes_listener: OnceLock<Arc<Tally>>,
     settings: Settings,
-    /// Those of `settings`, if any, and those of the cluster.
+    /// The users from `settings`, if any, combined with those stored in the cluster.
     pub(crate) all_users: Arc<Users>,
     box_facts: settings::members::BoxFacts,
     remote: Arc<LeaderClient>,
     schemes: SchemeCache,
     queue: WriteQueue,
-    /// The memory for bodies and statements.
+    /// The memory pool for request bodies and parsed statements.
     requests: Arc<MemoryPool>,
     /// Requests for the database that are running or waiting.
     database_requests: DatabaseRequests,
     /// Requests that wait for a change.
     waiters: ConcurrencyLimit,
-    /// Requests from other nodes. [`forward::Gate`] sets the limit.
+    /// Requests that other nodes have forwarded. [`forward::Gate`] sets the limit.
     forwarded: ConcurrencyLimit,
     once: once::RepeatGuard,
     used_batons: hrana::UsedBatons,
@@ -178,18 +181,19 @@ pub struct Api {
     lost_pragmas: hrana::LostPragmas,
     forwarded_sessions: hrana::ForwardedSessions,
     scratch: Arc<scratch::ScratchDatabase>,
-    /// What the revert is doing that has the turn there, or nothing.
+    /// The current step of the running revert, or an empty string if there is none.
     revert_step: Mutex<String>,
-    /// The marks of the last senders of writes. The log has no write that failed alone.
+    /// The caller ids of the most recent senders of writes. They are kept here because a write that
+    /// failed on its own leaves no entry in the log.
     recent_senders: Mutex<VecDeque<String>>,
     started: Instant,
     started_wall: Duration,
-    /// Milliseconds since 1970 of the last backup; 0 before the first.
+    /// The time of the last backup in milliseconds since the Unix epoch, or 0 before the first.
     last_backup: AtomicU64,
     last_backup_answer: health::BackupAgeCache,
     activity: activity::ActivityLog,
     known_settings: KnownSettings,
-    /// Sections of `/status` from optional parts, by key.
+    /// The sections of `/status` that optional components have added, by key.
     sections: Mutex<Vec<(&'static str, StatusSection)>>,
     server_findings: OnceLock<FindingSource>,
 }
@@ -255,11 +259,12 @@ impl Api {
         self.database_requests.set_limits(limits);
     }
 
+    /// Registers a source of findings (diagnosed problems) for `doctor`.
     pub(crate) fn report_findings_of(&self, source: FindingSource) {
         self.server_findings.get_or_init(|| source);
     }
 
-    /// Adds the counters of the listener on the Raft address.
+    /// Registers the counters of the listener on the Raft address.
     pub(crate) fn count_nodes(&self, listener: Arc<Tally>) {
         self.nodes_listener.get_or_init(|| listener);
     }

@@ -1,7 +1,7 @@
-//! Answers a request for `/db/query` from a file, without a node.
+//! Serves a `/db/query` request from a database file, without a node.
 //!
-//! The client calls this, so a query of a backup obeys the same rules and prints the same values as
-//! a query of a server.
+//! The `quorlite` client calls this, so that a query of a backup obeys the same rules and prints
+//! the same values as a query of a server.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -14,10 +14,10 @@ use crate::command::parse_statements;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row};
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
-/// Bytes that are gathered before they are written: what a pipe holds.
+/// The number of bytes that are buffered before writing, which is the capacity of a pipe.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// Why a query of a file has no whole response.
+/// The reason why a query of a file did not produce a complete response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryFileError {
     #[error(transparent)]
@@ -28,7 +28,8 @@ pub(crate) enum QueryFileError {
     Output(#[from] io::Error),
 }
 
-/// Writes the response body for a query string and a request body.
+/// Runs the statements in `body` on the database at `path`, with the parameters in the query string
+/// `query`, and writes the response body to `sink`.
 pub(crate) fn query_file(
     path: &Path,
     query: &str,
@@ -58,11 +59,12 @@ pub(crate) fn query_file(
     Ok(encoder.sink.write_all(&encoder.out)?)
 }
 
-/// Encodes rows as they come, because buffered rows lose the bytes of text that is not UTF-8.
+/// Encodes rows as SQLite produces them, because buffered rows lose the bytes of text that is not
+/// UTF-8.
 struct OfflineEncoder<'s> {
     form: ResultOptions,
     sink: &'s mut dyn Write,
-    /// Not written yet.
+    /// The encoded bytes that have not been written yet.
     out: Vec<u8>,
     /// Whether no result has begun yet.
     is_first: bool,

@@ -16,7 +16,8 @@ use crate::stats::{self, Stat};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// At least the number of names that [`Params::set`] knows.
+/// The capacity of the list of names already seen. It must be at least the number of names that
+/// [`Params::set`] knows.
 const VALUES_MAX: usize = 30;
 
 /// Parameters that are on or off.
@@ -103,7 +104,8 @@ pub(super) enum RequestOrigin {
 }
 
 impl RequestOrigin {
-    /// Adds to a counter of client requests. A forwarding node has counted its request already.
+    /// Adds to a counter of client requests, unless the request was forwarded, in which case the
+    /// forwarding node has already counted it.
     pub(super) fn count(self, stat: Stat, n: u64) {
         if self == Self::Client {
             stats::add(stat, n);
@@ -119,7 +121,7 @@ pub(super) struct Params {
     pub(super) origin: RequestOrigin,
     /// Extra attempts to reach the leader.
     pub(super) retries: u32,
-    /// The parameter `timeout`, if the client gives it.
+    /// The parameter `timeout`, if the client has specified it.
     pub(super) given_timeout: Option<Duration>,
     /// Time limit per statement, if requested.
     pub(super) db_timeout: Option<Duration>,
@@ -127,47 +129,48 @@ pub(super) struct Params {
     pub(super) freshness: Option<Freshness>,
     pub(super) level: RequestedLevel,
     pub(super) trailing_logs: u64,
-    /// The entry that must have been applied.
+    /// A log index. Depending on the route, it is the entry that must have been applied, the entry
+    /// to revert, or the first entry of a page of history.
     pub(super) index: u64,
-    /// The statement of a GET.
+    /// The parameter `q`: the SQL statement of a GET request.
     pub(super) sql: Option<String>,
     pub(super) format: RequestedFormat,
-    /// Empty means all.
+    /// The tables to include in an SQL dump. Empty means all tables.
     pub(super) tables: Vec<String>,
-    /// Whether `ver=2` asks for the newer shape of `/nodes`.
+    /// Whether `ver=2` requests the newer format of `/nodes`.
     pub(super) wants_node_list: bool,
     /// Path into `/status` or `/debug/vars`.
     pub(super) key: Option<String>,
     /// How old the last verified backup may be for `/readyz`.
     pub(super) backup_max_age: Option<Duration>,
-    /// The label of the target that `backup_max_age` is about.
+    /// The label of the backup target that `backup_max_age` applies to.
     pub(super) backup_target: Option<String>,
-    /// The entry before which a past state ends.
+    /// Selects the historical state just before this log entry.
     pub(super) before: Option<u64>,
-    /// The request of the entry `index` that is reverted.
+    /// Selects which of the requests in the entry `index` is reverted.
     pub(super) request: Option<usize>,
-    /// What is reverted, in place of `index`.
+    /// The entries to revert, as an alternative to `index`.
     pub(super) entries: Option<String>,
     /// The checksum of the preview that a revert must match.
     pub(super) shown: Option<String>,
     /// The tables for which a revert assumes `same_rows`.
     pub(super) trusted: Vec<String>,
-    /// The time of a past state.
+    /// Selects the historical state at this time.
     pub(super) at: Option<String>,
-    /// Text that the listed statements hold.
+    /// The words to search for in the history of statements.
     pub(super) grep: String,
     /// How long a query waits for its result to change.
     pub(super) watch: Option<Duration>,
     /// The format of a query's rows. Only `/db/query` validates it.
     pub(super) text: Option<String>,
-    /// The stored states that a loaded file descends from.
+    /// The ancestry of a loaded file: the stored states that it descends from.
     pub(super) ancestors: Lineage,
-    /// What `/kill` ends.
+    /// The id of the running work that `/kill` cancels.
     pub(super) work_id: Option<String>,
     pub(super) work_tag: Option<String>,
 }
 
-/// Why a query string is rejected. `Display` gives the response body.
+/// The reason why a query string is rejected. Its `Display` output is the response body.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadParam {
     #[error("invalid semicolon separator in query")]
@@ -184,7 +187,8 @@ pub(crate) enum BadParam {
     EmptySql,
 }
 
-/// Rewrites the days in the durations of a query string, for a leader of release 0.5.0.
+/// Converts durations in days to hours in a query string, because a leader of release 0.5.0 does
+/// not understand days.
 pub(super) fn without_days(query: &str) -> String {
     let rewrite = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
@@ -223,6 +227,7 @@ impl Params {
         self.given_timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
 
+    /// Whether the request selects a historical state with `at` or `before`.
     pub(super) fn names_moment(&self) -> bool {
         self.at.is_some() || self.before.is_some()
     }
@@ -231,7 +236,7 @@ impl Params {
         self.flags & (1 << flag as u32) != 0
     }
 
-    /// Returns whether a parameter has this name.
+    /// Sets the parameter `name`. Returns false if there is no such parameter.
     fn set(&mut self, name: &str, value: Cow<'_, str>) -> Result<bool, BadParam> {
         // A negative duration or number counts as zero.
         let span = || value.parse().map(Span::or_zero).map_err(|_| BadParam::Duration(name.into()));

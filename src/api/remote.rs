@@ -1,6 +1,8 @@
-//! Decides whether to forward a request, and builds the error response if forwarding fails.
+//! Decides whether a request is served locally, forwarded to the leader or redirected, and builds
+//! the error response if forwarding fails.
 //!
-//! Every endpoint that needs the leader calls this first. The transport is in `forward`.
+//! Every endpoint that needs the leader first calls `forward_unless_leader`. The transport is in
+//! `forward`.
 
 use std::time::Duration;
 
@@ -18,17 +20,19 @@ use crate::db::running::{self, RunningWork};
 use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
 
-/// How long the leader may take for a session's request, such as a migration. The wait also ends
-/// when the client goes or the leader changes.
+/// How long the leader may take for a request of a Hrana session, such as a migration. The wait
+/// also ends when the client disconnects or the leader changes.
 const SESSION_WAIT_MAX: Duration = Duration::from_hours(1);
 
-/// The least time that the leader gets for a change of settings: the members may try a target.
+/// The minimum timeout for a change of settings, because the members may have to test a backup
+/// target.
 const SETTINGS_WAIT_MIN: Duration = Duration::from_secs(100);
 
 const NO_LEADER_FOR_SETTINGS: &str = "leader not found, so nothing was changed: start a majority \
     of the voters, and try again";
 
-/// Names the cluster of the node that forwards. Another cluster may run at its leader's address.
+/// Header with the cluster name of the forwarding node. The receiver checks it, because a different
+/// cluster may now be running at the leader's address.
 pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
 
 /// The kind of request being forwarded.
@@ -36,7 +40,7 @@ pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
 pub(super) enum ForwardKind {
     /// SQL statements. Errors go in the response's top-level `error`.
     Data(ResultOptions),
-    /// The statements of a session. Its clients cannot name a timeout.
+    /// The statements of a Hrana session, whose clients cannot specify a timeout.
     Session,
     /// A cluster management request.
     Small,
@@ -60,8 +64,8 @@ pub(super) enum ForwardBody<'b> {
 }
 
 impl RouteCall<'_, '_> {
-    /// Goes on if this node leads, and otherwise forwards or redirects the request.
-    /// `Err` holds the final response, which may be the leader's success.
+    /// Returns `Ok` if this node is the leader, and otherwise forwards or redirects the request.
+    /// `Err` holds the final response, which may be the leader's successful response.
     pub(super) fn forward_unless_leader(
         &mut self,
         body: ForwardBody<'_>,
@@ -73,7 +77,9 @@ impl RouteCall<'_, '_> {
         }
         let admission = self.node.admit();
         if self.node.is_leader() {
-            // Statements can be sent on at any time, and a small request may be the hand-over.
+            // Holding the admission makes a leadership transfer wait for this request. Statements
+            // do not need that, because they can be forwarded at any time, and a management request
+            // may itself be the transfer.
             if matches!(task, ForwardKind::Settings | ForwardKind::Transfer | ForwardKind::Backup) {
                 self.admission = Some(admission);
             }
@@ -86,7 +92,7 @@ impl RouteCall<'_, '_> {
                 Lookup::There(_) | Lookup::Nobody => Err(self.not_leader()),
             };
         }
-        // The leader lists it from here on.
+        // From here on, the leader lists the request as running work.
         if let Some(Err(why)) = running::with_current(RunningWork::finish) {
             return Err(reply::killed(&why));
         }
@@ -141,8 +147,8 @@ impl RouteCall<'_, '_> {
         }
     }
 
-    /// Like [`Self::forward_unless_leader`] for statements. Forwarding them takes memory from the
-    /// budget.
+    /// Like [`Self::forward_unless_leader`], for statements. Reserves the memory for forwarding
+    /// from the budget.
     pub(super) fn forward_within_budget(
         &mut self,
         body: &[u8],
@@ -206,7 +212,7 @@ impl RouteCall<'_, '_> {
     }
 }
 
-/// Tells a forwarding node that this one is not its leader.
+/// Tells a forwarding node that this node is not its leader.
 pub(super) fn misdirected() -> Reply {
     reply::text(NOT_LEADER_STATUS, "not leader").with(NOT_LEADER, "1")
 }

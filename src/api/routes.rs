@@ -1,6 +1,8 @@
-//! The routing table.
+//! The routing table of the HTTP API.
 //!
-//! It alone defines each endpoint's path, method, permission, handler, counter and content type.
+//! `ROUTES` is the only definition of each endpoint's path, method, permission, handler, counter
+//! and content type. `dispatch` looks a request up here, and uses the methods of `Route` to decide
+//! which common checks apply.
 
 use Method::{Delete, Get, Head, Post};
 use PathPattern::{Exact, Prefix};
@@ -29,7 +31,8 @@ use crate::node::RecoveryCommand;
 use crate::stats::Stat;
 use crate::stats::latency::RequestClass;
 
-/// The route checks which of the two each statement needs.
+/// The permission of the Hrana routes, which check for each statement whether it needs `query` or
+/// `execute`.
 pub(super) const BY_STATEMENT: Needed<'static> = Needed::OneOf(&[Query, Execute]);
 
 /// A path pattern.
@@ -62,7 +65,7 @@ type RouteHandler = fn(&mut RouteCall<'_, '_>) -> RouteResult;
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: PathPattern,
-    /// Shown in `/status`, and enforced unless the node is open.
+    /// Shown in `/status`, and enforced if the node has users.
     pub(super) permission: Needed<'static>,
     /// The request counter; `None` if there is none or the handler does the counting.
     pub(super) stat: Option<Stat>,
@@ -86,20 +89,21 @@ impl Route {
         }
     }
 
-    /// Whether it reads or writes the database. The others are for monitoring and administration.
+    /// Whether the route reads or writes the database. The other routes are for monitoring and
+    /// administration.
     pub(super) fn uses_database(&self) -> bool {
         self.path.text().starts_with("/db/")
             || matches!(self.path, Exact("/boot" | "/dump"))
             || self.permission == BY_STATEMENT
     }
 
-    /// Whether it shows no more than how the node is doing.
+    /// Whether the route only reports on the node's status.
     pub(super) fn is_monitoring(&self) -> bool {
         matches!(self.permission, All([] | [Ready | Status])) && !self.uses_database()
     }
 
-    /// Whether its requests are logged with their user. That holds for every route unless it is
-    /// known to run only SQL or to change nothing, so a new route is logged by default.
+    /// Whether the route's requests are written to the audit log. That holds for every route unless
+    /// it is known to run only SQL or to change nothing, so a new route is logged by default.
     pub(super) fn is_administrative(&self) -> bool {
         let only_runs_sql = self.permission == BY_STATEMENT
             || matches!(self.permission, All([Query | Execute] | [Query, Execute]));
@@ -109,12 +113,12 @@ impl Route {
         !only_runs_sql && !only_reads
     }
 
-    /// Whether it checks a file or a script, or loads one.
+    /// Whether the route loads or checks a database file or an SQL script.
     pub(super) fn is_load(&self) -> bool {
         matches!(self.permission, All(needed) if needed.contains(&Load))
     }
 
-    /// Whether it works on uploaded or archived files.
+    /// Whether the route works on uploaded or archived files.
     pub(super) fn works_on_files(&self) -> bool {
         self.is_load()
             || self.method == Post && matches!(self.path, Exact("/db/delta" | "/db/mirror"))
@@ -122,14 +126,16 @@ impl Route {
             || self.path == Exact("/db/archive/preview")
     }
 
-    /// How all of a request for the database is listed. Routes for SQL list what they run.
+    /// Returns the kind under which a whole database request appears in the list of running work
+    /// (`/ps`), or `None` if it is not listed as a whole. The SQL routes list their statements
+    /// themselves.
     pub(super) fn work_kind(&self, names_moment: bool) -> Option<WorkKind> {
         let reads_all = matches!(self.permission, All([Backup, ..]));
         if !reads_all && !self.is_load() {
             return names_moment.then_some(WorkKind::Query);
         }
         match self.path.text() {
-            // It only waits for a change.
+            // This request only waits for a change.
             "/db/mirror" if self.method == Get => None,
             "/db/archive/preview" | "/db/archive/revert" => Some(WorkKind::Revert),
             _ if self.is_load() => Some(WorkKind::Restore),
@@ -150,7 +156,7 @@ impl Route {
         }
     }
 
-    /// Whether it heeds the parameters `at` and `before`.
+    /// Whether the route supports the parameters `at` and `before`.
     pub(super) fn takes_moment(&self) -> bool {
         matches!(
             self.path,
@@ -328,13 +334,13 @@ pub(super) fn find(method: &Method, path: &str) -> RouteMatch {
 }
 
 fn to_console(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    // libSQL's clients send their handshake here.
+    // libSQL's clients send their WebSocket handshake to this path.
     if call.request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
         let (scheme, host) =
             (call.api.scheme(), call.request.header("Host").unwrap_or("HOST:PORT"));
         let sentence =
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
-        // These clients show only the status.
+        // Log the reason too, because these clients show only the status.
         log::info!("a handshake was refused: {sentence}");
         return Ok(reply::text(400, &sentence));
     }
@@ -408,7 +414,7 @@ mod tests {
 
     #[test]
     fn one_path_needs_one_permission() {
-        // Settings may be listed with less than it takes to change them.
+        // Listing the settings may need a weaker permission than changing them.
         let compared = || ROUTES.iter().filter(|it| it.method == Get || it.permission != SETTINGS);
         for route in compared() {
             let same = compared().filter(|other| other.path == route.path);

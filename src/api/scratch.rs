@@ -1,7 +1,13 @@
-//! The one temporary database of a node: an earlier state, or an upload that is only checked.
+//! Manages the node's single temporary database, which holds a historical state rebuilt from the
+//! archive, the files of a revert, or an upload that is only being checked.
 //!
-//! Requests take turns, so the disk never holds two. A state stays for the next request. While it
-//! does, the thread `scratch` removes it as soon as it is idle or the node needs the space.
+//! Each of these can be as large as the live database, so requests take a lock, and the disk never
+//! holds the files of two requests. While a request fills the temporary directory, a watcher thread
+//! stops the work if the client disconnects, or before the disk gets too full for the node's own
+//! writes.
+//!
+//! A rebuilt state is cached for the next request. A background thread removes it once it has been
+//! idle for `IDLE_MAX` or the node needs the space.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,13 +24,14 @@ use crate::os;
 use crate::os::fs;
 use crate::restore::Point;
 
-/// The folder in the data directory.
+/// The name of the temporary directory within the data directory.
 const FOLDER: &str = "scratch";
 
-/// Bytes that stay free above the node's own minimum. A disk writes less between two checks.
+/// The bytes that are kept free in addition to the node's own minimum. A disk writes less than this
+/// between two checks.
 const MARGIN_BYTES: u64 = 64 << 20;
 
-/// A revert of all rows takes about this many times the database.
+/// A revert of all rows needs about this many times the size of the database.
 const COPIES_MAX: u64 = 4;
 
 /// How often the disk and the client are checked during work.
@@ -33,22 +40,25 @@ const WATCH_EVERY: Duration = Duration::from_millis(20);
 /// How often a cached state is checked.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// A person has this long to write the next query.
+/// How long an unused state stays cached, which gives a person time to type the next query.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
 const BUSY: &str = "the node is busy with another past state or dry run: try again when it is done";
 
-/// Where the data of the work comes from.
+/// The origin of the data in the temporary directory, which determines how much free space must be
+/// kept.
 #[derive(Clone, Copy)]
 pub(super) enum ScratchSource {
-    /// An archive or an upload, which becomes a whole database.
+    /// An archive or an upload, which is written out as a whole database.
     Outside,
-    /// The files of such work give way to writes by themselves, so it needs no margin.
+    /// The undo log. The files of such work yield their space to writes by themselves, so no margin
+    /// is needed.
     LocalPast,
 }
 
 impl ScratchSource {
-    /// Adds the `folder` and the remedy to a lack of room.
+    /// Adds the directory `dir` and a remedy to an out-of-space error. Other errors are returned
+    /// unchanged.
     pub(super) fn with_advice(self, error: ApiError, folder: &Path) -> ApiError {
         let ApiError::NoSpace(why) = error else { return error };
         let way = match self {
@@ -70,27 +80,32 @@ pub(super) struct RebuiltState {
 struct CachedState {
     state: RebuiltState,
     used: Instant,
-    /// Dropping it ends the thread.
+    /// Dropping this ends the thread that expires the state.
     _sweeping: Sender<()>,
 }
 
+/// The temporary directory, and the lock that guards it.
 pub(super) struct ScratchDatabase {
     directory: PathBuf,
-    /// Asked each time, because the node may not have posted it when the API starts.
+    /// Returns the node's minimum of free space. It is a function because the node may not have
+    /// published the value yet when the API starts.
     free_bytes_min: Box<dyn Fn() -> u64 + Send + Sync>,
     folder: PathBuf,
-    /// A lock with a timeout: the channel holds one message while the lock is free.
+    /// A lock with a timeout. While the lock is free, the channel holds one message, which carries
+    /// the cached state.
     free: (Sender<Option<CachedState>>, Receiver<Option<CachedState>>),
 }
 
-/// The right to use the folder. Dropping it removes the folder, unless a state is kept there.
+/// The exclusive right to use the temporary directory. Dropping it removes the directory, unless a
+/// state is cached there.
 pub(super) struct ScratchGuard {
     scratch: Arc<ScratchDatabase>,
     cached: Option<CachedState>,
 }
 
 impl ScratchDatabase {
-    /// Removes what an earlier process has left in the data directory.
+    /// Creates the manager, and removes any temporary files that an earlier process has left in the
+    /// data directory.
     pub(super) fn new(
         directory: &Path,
         free_bytes_min: impl Fn() -> u64 + Send + Sync + 'static,
@@ -102,7 +117,8 @@ impl ScratchDatabase {
         scratch
     }
 
-    /// On a small disk, the WAL shrinks first. It cannot while the request has a snapshot.
+    /// Waits up to `wait_max` for the lock. On a small disk, also frees space now by shrinking the
+    /// WAL, because that is impossible once the request holds a snapshot.
     pub(super) fn lock(self: &Arc<Self>, wait_max: Duration) -> Result<ScratchGuard, ApiError> {
         let turn = self.take_turn(wait_max)?;
         let copies = COPIES_MAX * os::folder_bytes(&self.directory.join("db"));
@@ -116,9 +132,10 @@ impl ScratchDatabase {
         Ok(ScratchGuard { scratch: Arc::clone(self), cached })
     }
 
+    /// Returns the number of bytes that must stay free while temporary files are written.
     fn reserve(&self, source: ScratchSource) -> u64 {
         let limit = (self.free_bytes_min)();
-        // The past counts as free space for half of the limit.
+        // The undo log can be trimmed, so it counts as free space for up to half of the limit.
         let for_writes = limit - os::past_bytes(&self.directory).min(limit / 2);
         for_writes.saturating_add(match source {
             ScratchSource::Outside => os::margin(&self.directory, MARGIN_BYTES),
@@ -151,7 +168,8 @@ impl Drop for ScratchDatabase {
 }
 
 impl ScratchGuard {
-    /// Returns the cached state if it is the one after this entry, and has shown no damage.
+    /// Returns the cached state if it is the state after `entry` on `timeline`, and no read of it
+    /// has failed.
     pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<RebuiltState> {
         let CachedState { state, used, .. } = self.cached.as_mut()?;
         *used = os::now();
@@ -159,7 +177,8 @@ impl ScratchGuard {
         (is_wanted && state.database.failure().is_none()).then(|| state.clone())
     }
 
-    /// Runs `work` in the emptied folder. Calls `halt` if the disk gets full or the client leaves.
+    /// Empties the temporary directory and runs `work` in it. Calls `halt` if the disk gets too
+    /// full or the client disconnects.
     pub(super) fn fill<T>(
         &mut self,
         source: ScratchSource,
@@ -193,7 +212,7 @@ impl ScratchGuard {
         watcher.join().ok().flatten().map_or(done, Err)
     }
 
-    /// Keeps the folder, which holds this state, for later turns.
+    /// Caches `state`, whose files are in the temporary directory, for later requests.
     pub(super) fn keep(&mut self, state: RebuiltState) -> Result<(), ApiError> {
         let ((sweeping, ended), scratch) = (bounded(0), Arc::downgrade(&self.scratch));
         let sweep = move || {
@@ -269,7 +288,7 @@ mod tests {
         let database = Arc::new(VirtualDatabase::read_only(Arc::new(UnreadState)));
         let state =
             RebuiltState { timeline: "a".into(), point: Point { entry: 7, time: 0 }, database };
-        // Without the thread, nobody else takes a turn.
+        // Set the cache directly, so that no expiry thread competes for the lock.
         turn.cached = Some(CachedState { state, used: os::now(), _sweeping: bounded(0).0 });
         let found = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| turn.find(name, at).is_some());
         assert_eq!(found, [true, false, false]);

@@ -1,13 +1,19 @@
-//! The call `past` between members: a leader copies the older undo records that it lacks.
+//! Lets the leader copy older undo records from another member, with the node-to-node call `past`.
 //!
-//! | question | answer |
+//! Each node keeps its own undo log (the records from which it reconstructs historical states), so
+//! a follower's log may reach further back than the leader's. When a request needs a state that is
+//! too old for the leader, `source` calls `extend_undo_log`, which asks all members for their
+//! oldest state and downloads the missing segments from a member (the lender) that has them.
+//!
+//! | request | response |
 //! |---|---|
-//! | `{}` | the `oldest` state of this node |
-//! | `{"up_to":7,"offset":0,..}` | `bytes` of the segment up to that entry; none at its end |
-//! | `{"forgotten":7}` | `has_forgotten` all up to that entry |
+//! | `{}` | the `oldest` state that this node can reconstruct |
+//! | `{"up_to":7,"offset":0,..}` | `bytes` of the segment up to that entry; empty at its end |
+//! | `{"forgotten":7}` | `has_forgotten`: whether all states before that entry are deleted |
 //!
-//! The records hold the user's data, and the Raft address may have no secret. So the lender first
-//! asks the named `member` whether the `ticket` is its own.
+//! Undo records contain user data, and the Raft address may be unauthenticated. The lender
+//! therefore first calls back the `member` specified in the request, and checks that this member
+//! issued the `ticket` (a random one-time token).
 
 use std::io::{self, BufRead as _, Cursor, Read};
 use std::time::{Duration, Instant};
@@ -26,15 +32,18 @@ use crate::util::sort;
 use crate::util::streams;
 use crate::{memory, os};
 
+/// The name of the node-to-node call that this module implements.
 pub(in crate::api) const PAST_CALL: &str = "past";
 
-/// A member knows its oldest state without reading. A box that is off costs this each time.
+/// The timeout for asking a member for its oldest state. It is short because a member responds
+/// without reading its disk, and an unreachable host delays every lookup by this long.
 const OLDEST_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The bytes of one answer. Each side has them in memory about four times.
+/// The maximum number of segment bytes in one response. Each side holds about four copies of them
+/// in memory.
 const SLICE_BYTES: usize = 512 << 10;
 
-/// Enough for a slice on a link of 200 kbit/s.
+/// The timeout for one slice, which is enough on a link of 200 kbit/s.
 const SLICE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -42,7 +51,7 @@ struct OldestAnswer {
     oldest: Option<Point>,
 }
 
-/// Asks for a slice of the records that end at the entry `up_to`.
+/// A request for a slice of the undo segment that ends at the entry `up_to`.
 #[derive(Serialize, Deserialize)]
 struct SliceQuestion {
     up_to: u64,
@@ -54,28 +63,31 @@ struct SliceQuestion {
     ticket: String,
 }
 
-/// It has one of its fields.
+/// The response to a `SliceRequest`. Exactly one of the fields is set.
 #[derive(Serialize, Deserialize)]
 struct SliceAnswer {
-    /// In base64.
+    /// The slice, encoded in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     bytes: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<String>,
 }
 
-/// What the other members add to the refusal of a moment.
+/// What was learned about the other members' undo logs. It improves the error message for a point
+/// in time that is too old.
 #[derive(Default)]
 pub(super) struct OtherPasts {
-    /// Their oldest state, if that is older than this node's, and none of them has the moment.
+    /// The oldest state on any other member. Set only if that state is older than this node's
+    /// oldest, and no member reaches the requested point in time.
     pub(super) oldest: Option<Point>,
-    /// The ids of those that have not answered.
+    /// The ids of the members that did not respond.
     pub(super) unread: Vec<String>,
-    /// The id of one that has the moment, but whose records were not taken.
+    /// The id of a member that has the requested state, but whose records could not be copied.
     pub(super) holder: Option<String>,
 }
 
-/// Extends this node's past back to the moment, if a member has it.
+/// Extends this node's undo log back to `moment`, if another member has the records. Stops early
+/// once `is_gone` reports that the client has disconnected.
 pub(super) fn reach(api: &Api, moment: Moment, is_gone: &dyn Fn() -> bool) -> OtherPasts {
     let mut others = OtherPasts::default();
     let forgotten = ForgottenPast::entry_in(&api.node.cluster_state().get());
@@ -116,7 +128,8 @@ fn oldest(api: &Api) -> Option<Point> {
     api.node.past_reach().map(Point::from)
 }
 
-/// Reads the lender's records that end at the entry `up_to`, a slice at a time.
+/// Returns a reader that downloads the lender's undo segment ending at the entry `up_to`, one slice
+/// at a time.
 fn segment<'a>(api: &'a Api, lender: &'a Member, up_to: u64, ticket: &str) -> impl Read + 'a {
     let mut question = SliceQuestion {
         up_to,
@@ -142,6 +155,7 @@ fn segment<'a>(api: &'a Api, lender: &'a Member, up_to: u64, ticket: &str) -> im
 }
 
 impl Api {
+    /// Handles the call `past` from another member. See the module comment for its three forms.
     pub(crate) fn answer_past(&self, question: &Value) -> Value {
         if let Some(entry) = question["forgotten"].as_u64() {
             return json!({ "has_forgotten": self.await_forgetting(entry) });
@@ -165,6 +179,8 @@ impl Api {
             .map_err(|why| why.to_string())
     }
 
+    /// Waits for a limited time until this node has deleted its historical states before `entry`.
+    /// Returns whether it has.
     fn await_forgetting(&self, entry: u64) -> bool {
         let has_forgotten = || {
             ForgottenPast::entry_in(&self.node.cluster_state().get()) >= entry

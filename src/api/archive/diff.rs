@@ -1,4 +1,8 @@
-//! `/db/archive/diff`: compares two states of the local past, by the pages that differ.
+//! `/db/archive/diff`: compares two states of the database, and returns a report or an SQL script.
+//!
+//! The leader reconstructs both states from its undo log; the archive is not used. The undo log
+//! also lists the pages that changed between the states, so the comparison can skip all other
+//! pages.
 
 use std::io::{self, BufWriter, Write};
 
@@ -16,7 +20,7 @@ use crate::db::virtual_file::{self, VirtualDatabase};
 use crate::http::Outlet;
 use crate::restore::{MOMENT_HEADER, Moment, Point};
 
-/// A comparison, and the old and the new state that it reads.
+/// A comparison together with the two states that it reads, in the order old, new.
 struct ComparedStates {
     comparison: Comparison,
     points: [Point; 2],
@@ -65,7 +69,7 @@ fn compare(call: &RouteCall<'_, '_>, request: &DiffRequest) -> Result<ComparedSt
     let (points, [one, other]) = ([old.point, new.point], [old.point.entry, new.point.entry]);
     let databases = [old.pages, new.pages].map(VirtualDatabase::read_only);
     let paths = databases.each_ref().map(VirtualDatabase::path);
-    // Without the list, all rows are compared.
+    // If the list of changed pages is unavailable, all rows are compared.
     if let Ok(Some(changed)) = new.past.changed_pages(one.min(other), one.max(other)) {
         virtual_file::relate(paths, changed);
     }
@@ -88,6 +92,7 @@ fn moment_of(name: &str) -> Result<Moment, ApiError> {
     moment.map_err(|why| ApiError::Text(400, why))
 }
 
+/// Adapts a streamed response body to `io::Write`.
 struct OutletWriter<'a, 'o>(&'a mut Outlet<'o>);
 
 impl Write for OutletWriter<'_, '_> {

@@ -1,7 +1,9 @@
-//! The routes that list the writes to the database, newest first.
+//! The routes that list the writes to the database, newest first and one page at a time.
 //!
-//! `/db/history` reads the log and the local past. `/db/archive` begins with those of the leader,
-//! because the archive may not have the newest writes yet, and goes on in the archive.
+//! `/db/history` reads a node's Raft log and undo log (its local record of recent changes).
+//! `/db/archive` reaches further back by also reading the archive (the Raft log stored at a backup
+//! target). It starts with the leader's local logs, because the newest writes may not have been
+//! archived yet, and then continues in the archive.
 
 use serde_json::json;
 
@@ -21,19 +23,21 @@ use crate::restore::{
 };
 use crate::util::stop::Stop;
 
-/// A page ends with the entry that gives it this many statements.
+/// A page ends after the entry that brings it to this many statements. Entries are never split.
 const LISTED_MAX: usize = 100;
 
-/// A search also ends its page after this many statements, so that each request is short.
+/// A page also ends once this many statements have been searched, so that a search with few matches
+/// does not make a request slow.
 const SEARCHED_MAX: usize = 20_000;
 
-/// Returns one page, from the entry `index` or the newest one backwards.
+/// `/db/archive`: returns one page of writes, going backwards from the entry `index`, or from the
+/// newest entry.
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     newest::ensure(call)?;
     let board = source::archives(call);
     let archive = board.map(|board| source::own_archive(call, board, &Stop::default()));
-    // A target that does not answer must not hide the local past.
+    // An unreachable backup target must not prevent listing the writes in the undo log.
     let (archive, unread) = match (archive.transpose(), call.node.past_reach()) {
         (Ok(None), None) if !call.node.undo_log().limits().is_on() => {
             return Err(ApiError::Text(409, NO_PAST.to_owned()).into());
@@ -62,7 +66,8 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             }
         });
         match read {
-            // A client that has the key still learns whose timeline this is.
+            // The response still identifies the timeline, so that a client that has the key can
+            // read the archive itself.
             Err(ArchiveError::Locked(_)) => {
                 locked = Some(LockedEntries { entry: last, why: LOCKED.to_owned() });
             }
@@ -89,21 +94,23 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(call.json(&json!(listed))))
 }
 
+/// Collects the statements for one page of `/db/archive`.
 #[derive(Default)]
 struct ChangesPage {
-    /// Words in lower case. A statement must hold each of them.
+    /// The search words, in lower case. A statement must contain all of them.
     wanted: String,
     changes: Vec<LoggedStatement>,
     searched: usize,
     repeats: history::RepeatFilter,
-    /// The entry of the last statement.
+    /// The entry of the most recently examined statement.
     entry: Option<u64>,
-    /// The entry at which the next page begins, once this one is full.
+    /// The entry at which the next page begins. Set once this page is full.
     next: Option<u64>,
 }
 
 impl ChangesPage {
-    /// Lists a statement if it is wanted. Returns false if it belongs to the next page.
+    /// Adds a statement to the page if it matches the search. Returns false if the page is full and
+    /// the statement belongs to the next page.
     fn take(&mut self, change: LoggedStatement) -> bool {
         let entry = Some(change.entry);
         let is_full = self.changes.len() >= LISTED_MAX || self.searched >= SEARCHED_MAX;
@@ -124,7 +131,8 @@ impl ChangesPage {
     }
 }
 
-/// Returns one page, from the entry `index` or the newest one backwards.
+/// `/db/history`: returns one page of writes, going backwards from the entry `index`, or from the
+/// newest entry.
 pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.has(QueryFlag::Leader) {
         call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;

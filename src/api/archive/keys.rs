@@ -1,4 +1,8 @@
-//! `/db/archive/keys`: says in which tables no key has passed to another row since a moment.
+//! `/db/archive/keys`: reports the tables in which no key has been reused for another row since a
+//! given log entry.
+//!
+//! In those tables, an equal key in the old and the new state identifies the same row. The leader
+//! determines this from its undo log.
 
 use serde_json::json;
 

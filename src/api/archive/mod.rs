@@ -1,4 +1,21 @@
-//! The routes for the history of writes, and for the states of the local past and the archive.
+//! The HTTP routes for time travel: they list earlier writes, and read, compare or restore
+//! historical states of the database.
+//!
+//! A historical state comes from one of two sources. The undo log is kept on each node and
+//! reconstructs recent states from the live database. The archive is the Raft log stored at a
+//! backup target, and is replayed on top of a backup.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `history` | lists the writes |
+//! | `freshness` | makes that list include every acknowledged write |
+//! | `moments` | handles the query parameters `at` and `before` |
+//! | `source` | chooses the source of a point in time, and opens its state |
+//! | `borrowing` | copies older undo records from another member |
+//! | `states` | describes, queries or restores a historical state |
+//! | `diff` | compares two states |
+//! | `keys` | detects keys that were reused for another row |
+//! | `revert` | undoes some log entries while keeping later writes |
 
 pub(super) mod borrowing;
 pub(super) mod diff;

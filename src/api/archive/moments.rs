@@ -1,7 +1,11 @@
-//! The parameters `at` and `before`: which node answers, and how a client knows that it has.
+//! Handles the query parameters `at` and `before`, which make a read use a historical state.
 //!
-//! A node before release 0.5.0 ignores them on `/db/query` and `/db/backup`, and answers with the
-//! present. So each response of a newer one has [`MOMENT_HEADER`].
+//! This module parses the requested point in time (`Moment`), decides whether this node or the
+//! leader serves the request, and runs queries on the state that `source` opens.
+//!
+//! A node older than release 0.5.0 ignores both parameters on `/db/query` and `/db/backup`, and
+//! responds with current data. Newer nodes therefore add [`MOMENT_HEADER`] to each such response,
+//! and a follower does not relay data that comes from the leader without that header.
 
 use std::time::Instant;
 
@@ -31,18 +35,19 @@ const OLD_LEADER: &str = "the leader is too old for at and before, and would ans
 const NEEDS_LEADER: &str = "leader not found, and this node alone cannot tell that moment: it may \
     lack writes. Name an entry that it has with before, or start the other nodes";
 
-/// The node that a request prefers.
+/// The node that should serve a request for a historical state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum AnsweredBy {
     Leader,
-    /// The called node, if it is sure of the state.
+    /// The node that received the request, if it can determine the state without the leader.
     ThisNode,
 }
 
+/// Returns the point in time that the request specifies with exactly one of `at` and `before`.
 pub(super) fn requested(params: &Params) -> Result<Moment, ApiError> {
     match (params.before, &params.at) {
         (Some(entry), None) => Ok(Moment::Before(entry)),
-        // The plus of an offset arrives as a blank unless the client has escaped it.
+        // The `+` of a UTC offset arrives as a space unless the client has percent-encoded it.
         (None, Some(time)) => Moment::parse(time).or_else(|why| {
             Moment::parse(&time.replace(' ', "+")).map_err(|_| ApiError::Text(400, why))
         }),
@@ -50,14 +55,14 @@ pub(super) fn requested(params: &Params) -> Result<Moment, ApiError> {
     }
 }
 
-/// Opens the requested state, with the job that pays for it. `Err` holds the final response, which
-/// may be the leader's success.
+/// Opens the requested state, and returns it with the memory job that accounts for it. `Err` holds
+/// the final response, which is either an error or the leader's response to the forwarded request.
 pub(in crate::api) fn open_or_forward(
     call: &mut RouteCall<'_, '_>,
     body: ForwardBody<'_>,
     node: AnsweredBy,
 ) -> Result<(OpenState, MemoryJob), Reply> {
-    // A link on another site must not make a node rebuild a database.
+    // A link on another website must not be able to make a node rebuild a database.
     if browsers::is_from_other_site(call.request, call.api.settings.allow_origin.as_deref()) {
         return Err(reply::text(403, browsers::REFUSAL_OF_SITE));
     }
@@ -80,20 +85,22 @@ pub(super) fn open_here(call: &RouteCall<'_, '_>) -> Result<(OpenState, MemoryJo
     Ok((job.run(|| source::open(call, moment))?, job))
 }
 
-/// Lets a leader's response pass, unless it may tell of the present. With `fail`, 400 has rows too.
+/// Passes the leader's response through, unless it may describe current data because the leader
+/// ignored `at` or `before`. Status 400 counts as data, since it carries rows with the `fail` flag.
 fn checked(reply: Reply) -> Reply {
     let is_of_data = matches!(reply.status, 200..300 | 304 | 400 | 412 | 416);
     let is_heeded = reply.headers.iter().any(|(name, _)| *name == MOMENT_HEADER);
     if is_of_data && !is_heeded { reply::text(501, OLD_LEADER) } else { reply }
 }
 
-/// Names the state in a response that reads it, and keeps the state until the last byte.
+/// Adds the header that identifies `state` to a response, and keeps the state open until the last
+/// byte is sent. Replaces the response with an error if a page of the state could not be read.
 pub(in crate::api) fn of_state(call: &RouteCall<'_, '_>, reply: Reply, state: OpenState) -> Reply {
     let reply = state.check().map_or_else(|why| call.fail(why), |()| reply);
     reply::holding(reply.with(MOMENT_HEADER, state.header()), state)
 }
 
-/// Answers as `/db/query` would have in that state.
+/// Runs the statements on a historical state, and responds as `/db/query` would have at that time.
 pub(in crate::api) fn read(
     call: &RouteCall<'_, '_>,
     (state, mut job): (OpenState, MemoryJob),

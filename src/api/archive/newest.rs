@@ -1,6 +1,9 @@
-//! Makes the history of any node list each write that was acknowledged before the request.
+//! Ensures that the history routes list every write that was acknowledged before the request.
 //!
-//! A node that reaches no leader lists what it has, because the history is needed most then.
+//! A follower or a newly elected leader may not have applied the latest writes. Before listing
+//! them, a leader therefore confirms its leadership, and a follower forwards the request to the
+//! leader. A node that cannot reach a leader lists what it has, because the history is needed most
+//! during an outage.
 
 use std::time::Duration;
 
@@ -10,19 +13,22 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::http::Reply;
 use crate::node::Level;
 
-/// A leader that does not confirm its lead in this time is about to lose it.
+/// The timeout for confirming leadership. A leader that takes longer is about to lose its
+/// leadership.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// A follower waits for that, and for the page.
+/// How long a follower waits for the leader to confirm its leadership and return the page.
 const FORWARD_MAX: Duration = Duration::from_secs(5);
 
-/// Goes on once this node can give the requested page. `Err` holds the leader's page.
+/// Returns `Ok` if this node should serve the requested page of history itself. `Err` holds the
+/// page as returned by the leader.
 pub(super) fn ensure(call: &mut RouteCall<'_, '_>) -> Result<(), Reply> {
     let (_, applied) = call.node.progress();
     if (1..=applied).contains(&call.params.index) || call.has(QueryFlag::NoLeader) {
         return Ok(());
     }
-    // A new leader may not have applied the last writes yet, and an old one may be replaced.
+    // A new leader may not have applied the latest writes yet, and an old leader may have been
+    // replaced without knowing it.
     if call.node.is_leader() && call.node.await_leader(Level::Linearizable, CONFIRM_MAX).is_ok() {
         return Ok(());
     }

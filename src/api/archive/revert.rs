@@ -1,7 +1,16 @@
-//! `/db/archive/preview` and `/db/archive/revert`: the leader runs the steps of a revert.
+//! `/db/archive/preview` and `/db/archive/revert`: run a revert on the leader.
 //!
-//! With `report`, they answer with what `quorlite revert` prints, and a refusal is a part of that.
-//! With `conflicts`, a revert answers with that file. A report then comes first, as one line.
+//! A revert undoes one log entry or a range of entries, and keeps all later writes. The algorithm
+//! is in the top-level `revert` module. This module translates the query parameters, gives the
+//! algorithm access to the node (`NodeRevertHost`), and turns the outcome into a response. Both
+//! routes rehearse the revert, and only `/db/archive/revert` then applies it.
+//!
+//! Two query flags change the response:
+//!
+//! * With `report`, the response is the report that `quorlite revert` prints, and a refusal is part
+//!   of that report instead of an HTTP error.
+//! * With `conflicts`, only the conflict-free rows are reverted, and the response is an SQLite file
+//!   of the conflicting rows. If `report` is also set, the report precedes the file as one line.
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -55,7 +64,8 @@ enum RevertGoal {
     Apply,
 }
 
-/// Describes what a revert would do, or why it would be refused.
+/// Describes what a revert would do, or why it would be refused. With `progress`, returns the
+/// current step of the running revert instead.
 pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.params.entries.as_deref() == Some("last") && !call.api.flush_queue() {
         let why = "the last write may still be in the queue; nothing was done, so try again";
@@ -69,7 +79,7 @@ pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(call.json(&answer(call, RevertGoal::Preview, &mut None)?)))
 }
 
-/// Takes the entries back, and describes what that did.
+/// Reverts the requested entries, and describes the result.
 pub(in crate::api) fn revert(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let mut file = None;
@@ -81,6 +91,8 @@ pub(in crate::api) fn revert(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(both.with("Content-Type", "application/octet-stream")))
 }
 
+/// Runs the revert and builds the JSON response. Stores the file of conflicting rows in `file`, if
+/// there is one.
 fn answer(
     call: &RouteCall<'_, '_>,
     goal: RevertGoal,
@@ -163,7 +175,7 @@ fn run(
                 report.is_outdated = true;
                 return Err(RevertRefusal::Outdated.into());
             }
-            // The rehearsal may have taken long.
+            // Check again, because the rehearsal may have taken a long time.
             source.check(target, &mut host)?;
             let applied = planned.apply(&mut source, &mut host, report);
             if applied.is_ok() || report.is_reverted {
@@ -178,6 +190,7 @@ fn run(
     Ok(description(target, &tag, &planned, report, refusal))
 }
 
+/// Builds the JSON response for a request without the `report` flag.
 fn description(
     target: RevertTarget,
     tag: &str,
@@ -211,6 +224,7 @@ fn description(
     })
 }
 
+/// Determines the entries to revert from the parameters `index`, `entries` and `request`.
 fn find_target(
     call: &RouteCall<'_, '_>,
     goal: RevertGoal,
@@ -219,7 +233,7 @@ fn find_target(
     let request = call.params.request;
     let named = match (call.params.entries.as_deref(), call.params.index) {
         (Some("last"), 0) if goal == RevertGoal::Preview && request.is_none() => {
-            // A new leader may not have applied the last writes yet.
+            // A new leader may not have applied the latest writes yet.
             let wait_max = call.api.settings.apply_timeout;
             call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
             return last_write(call)
@@ -237,7 +251,8 @@ fn find_target(
     }
 }
 
-/// Returns the tag of the timeline in which the entries are numbered, unless another is wanted.
+/// Returns the tag of the timeline that the entry numbers refer to. Fails with 412 if `If-Match`
+/// specifies a different timeline.
 fn check_timeline(call: &RouteCall<'_, '_>) -> Result<String, ApiError> {
     let local = source::local_timeline(call.api);
     let archived = source::archives(call).and_then(|board| board.own_timeline().ok());
@@ -267,14 +282,17 @@ fn options(params: &Params) -> RevertOptions {
     }
 }
 
-/// Makes the files of a revert in the node's scratch folder.
+/// Gives the revert algorithm access to this node's history and database, and creates its files in
+/// the node's temporary directory.
 struct NodeRevertHost<'s, 'a, 'c> {
     call: &'s RouteCall<'a, 'c>,
     room: Room,
+    /// The number of temporary paths handed out so far. Each path is named after its number.
     files: u32,
-    /// The size of the last database that was copied. The next file may be as large.
+    /// The size of the most recently copied database, used as the estimate for the next temporary
+    /// file.
     bytes: u64,
-    /// Other writes wait while it exists.
+    /// Other writes are blocked while this guard exists.
     hold: Option<Arc<()>>,
     conflicts: Option<CheckedFile>,
 }
@@ -344,7 +362,8 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     fn apply(&mut self, script: &Path) -> NodeResult<Option<u64>> {
         let RouteCall { api, node, .. } = self.call;
         let file = CheckedFile::find(script).expect("the plan keeps its script");
-        // The node has its own copy at the end, and the write may need the room.
+        // Truncate the script once it has been read: the node then has its own copy, and the write
+        // may need the disk space.
         let mut script = file.reader().chain(streams::from_fn(|_| file.set_length(0).map(|()| 0)));
         let options = WriteOptions { passes_hold: true, ..upload_options(self.call) };
         let wait_max = api.settings.apply_timeout;
@@ -374,6 +393,7 @@ fn describe(difference: &Difference) -> Value {
     json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
 }
 
+/// Returns the message for a refusal, followed by the options that would let the revert proceed.
 fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
     let why = report.explain(refusal);
     match &report.remedy {

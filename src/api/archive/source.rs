@@ -1,4 +1,14 @@
-//! Finds a moment where `restore::choose_source` says, and opens its state under a path.
+//! Finds and opens the historical state for a point in time (`Moment`), on behalf of all
+//! time-travel routes.
+//!
+//! There are two sources. The undo log reconstructs recent states from the live database on demand.
+//! The archive (the Raft log stored at a backup target) reaches further back, but a state from it
+//! must first be rebuilt in a temporary file.
+//!
+//! The policy is in `restore::choose_source`. `plan` gathers the facts for that function and
+//! carries out its decision, which may be to defer to the leader, or to copy older undo records
+//! from other members and try again. In both cases the opened state has a path that SQLite can open
+//! like a database file.
 
 use std::sync::Arc;
 
@@ -29,27 +39,28 @@ pub(super) const NO_PAST: &str = "the local past is off, and the leader keeps no
 
 const NOT_BEGUN: &str = "the local past is empty: it begins with the next write";
 
-/// Where a moment is.
+/// The source from which the state at a point in time can be read.
 pub(in crate::api) enum PastSource {
-    /// It reaches from the moment to the applied entry.
+    /// The undo log, which covers everything from that point in time to the last applied entry.
     Local(LocalPast),
-    /// It has not been searched yet.
+    /// The archive, in which the point in time has not been located yet.
     Archive(Box<Archive>),
 }
 
-/// A moment in the local past.
+/// A point in time that was found in the undo log, with the pages of its state.
 pub(super) struct LocalMoment {
     pub(super) past: LocalPast,
     pub(super) point: Point,
     pub(super) pages: Arc<dyn StatePages>,
 }
 
-/// The state of a moment. Its path works until it is dropped.
+/// An open historical state. The path in `database` is valid until this value is dropped.
 pub(in crate::api) struct OpenState {
     pub(in crate::api) database: EarlierState,
     pub(super) point: Point,
+    /// Serves the pages behind that path.
     pub(super) keeper: Arc<VirtualDatabase>,
-    /// Held for a state from the archive.
+    /// The lock on the node's temporary directory. Held only for a state from the archive.
     pub(super) turn: Option<ScratchGuard>,
 }
 
@@ -68,24 +79,26 @@ impl OpenState {
     }
 }
 
-/// Says why a page could not be read. SQLite knows only that there was an error.
+/// Fails with the cause if a page of `database` could not be read. SQLite itself only knows that an
+/// error occurred.
 pub(super) fn check(database: &VirtualDatabase) -> Result<(), ApiError> {
     let Some(why) = database.failure() else { return Ok(()) };
     Err(ApiError::NotDone(format!("cannot read the past: {why}; ask again")))
 }
 
-/// The backup targets, if one has an archive and the request may read it.
+/// Returns the backup targets, if one of them has an archive and the request does not forbid its
+/// use.
 pub(super) fn archives<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Board> {
     let board = call.api.settings.backups.as_ref()?;
     (board.has_archive() && !call.has(QueryFlag::NoArchive)).then_some(board)
 }
 
-/// Names the sequence of entries that the local past belongs to.
+/// Returns the name of the timeline (the sequence of log entries) that the undo log belongs to.
 pub(in crate::api) fn local_timeline(api: &Api) -> String {
     api.node.cluster_name()
 }
 
-/// Finds the source of a moment, for a caller that needs several states.
+/// Finds the source that covers `moment`, for a caller that needs several states from it.
 pub(in crate::api) fn find(
     call: &RouteCall<'_, '_>,
     moment: Moment,
@@ -99,7 +112,7 @@ pub(in crate::api) fn find(
     })
 }
 
-/// Like [`find`], without the archive.
+/// Like [`find`], but searches only the undo log.
 pub(super) fn find_local(call: &RouteCall<'_, '_>, at: Moment) -> Result<LocalMoment, ApiError> {
     match plan(call, at, None)? {
         Planned::Local(found) => Ok(found),
@@ -107,12 +120,13 @@ pub(super) fn find_local(call: &RouteCall<'_, '_>, at: Moment) -> Result<LocalMo
     }
 }
 
-/// Opens the state of a moment. Fails with `NotLeader` if only the leader can tell it.
+/// Opens the state at `moment`. Fails with `NotLeader` if only the leader can determine that state.
 pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState, ApiError> {
     let (timeline, point, keeper, turn) = match plan(call, moment, archives(call))? {
         Planned::Local(LocalMoment { point, pages, .. }) => {
             let database = VirtualDatabase::read_only(pages);
-            // A cluster whose data was set back by hand keeps its name, and uses a number again.
+            // Include the time, because a cluster whose data directory was rolled back by hand
+            // keeps its name and reuses entry numbers.
             let timeline = format!("{}.{:x}", local_timeline(call.api), point.time);
             (timeline, point, Arc::new(database), None)
         }
@@ -127,12 +141,13 @@ pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState
     Ok(OpenState { database: EarlierState { path, entry, tag }, point, keeper, turn })
 }
 
-/// Like `Handle::history_page`. A leader goes on in the past of a member that reaches further back.
+/// Like `Handle::history_page`, but a leader that reaches the end of its undo log continues with
+/// records copied from a member whose log reaches further back.
 pub(in crate::api) fn page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
     page_of(api, last, Listing::Writes)
 }
 
-/// Like [`page`], with a choice of the requests.
+/// Like `history_page`, but `listing` selects which requests are included.
 pub(super) fn page_of(api: &Api, last: u64, listing: Listing) -> Result<HistoryPage, ApiError> {
     let read = || api.node.history_page_of(last, listing).map_err(ApiError::InResults);
     let page @ (_, next, has_more) = read()?;
@@ -144,12 +159,14 @@ pub(super) fn page_of(api: &Api, last: u64, listing: Listing) -> Result<HistoryP
     if api.node.past_reach() == before { Ok(page) } else { read() }
 }
 
+/// The source that `plan` has chosen.
 enum Planned<'a> {
     Local(LocalMoment),
-    /// With the refusal that there would be without an archive.
+    /// The archive, with the error that the request would get if there were no archive.
     Archive(&'a Board, Option<ApiError>),
 }
 
+/// Chooses the source for `moment`, copying undo records from other members if that helps.
 fn plan<'a>(
     call: &RouteCall<'_, '_>,
     moment: Moment,
@@ -190,7 +207,8 @@ fn plan<'a>(
     }
 }
 
-/// Each damage shortens the past, and there may be more in what is left.
+/// Looks up `moment` in the undo log. Detecting damage shortens the log, and the remainder may be
+/// damaged too, so after such an error the remainder is checked repeatedly until it is intact.
 fn look(api: &Api, moment: Moment) -> Result<LocalMoment, PastError> {
     let found = look_once(api, moment);
     if matches!(found, Err(PastError::Damaged(_))) {
@@ -216,6 +234,7 @@ fn look_once(api: &Api, moment: Moment) -> Result<LocalMoment, PastError> {
     Ok(LocalMoment { pages: past.state(point.entry)?, point: point.into(), past })
 }
 
+/// Converts an error of the undo log into the error for the client.
 fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
     match error {
         PastError::Off => ApiError::Text(409, NO_PAST.to_owned()),
@@ -249,21 +268,23 @@ fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
     }
 }
 
-/// Opens the cluster's timeline, with the downloads of this request.
+/// Opens the archive of this cluster's timeline. Downloads are cached for the duration of the
+/// request.
 pub(super) fn own_archive(
     call: &RouteCall<'_, '_>,
     board: &Board,
     stop: &Stop,
 ) -> Result<Archive, ArchiveError> {
     let (archive, disk) = (board.archive_of(&board.own_timeline()?, stop)?, call.node.disk());
-    // The cache must not take the room that writes need.
+    // The download cache must not use up the free space that writes need.
     if disk.free_bytes / 2 < disk.free_bytes_min {
         return Ok(archive);
     }
     Ok(archive.caching(call.downloads.get_or_init(|| Downloads::new(call.node.folder()))))
 }
 
-/// Like [`own_archive`]. If that is too young too, the refusal names the older beginning.
+/// Like `cluster_archive`. If the archive does not reach back to `moment` either, the error reports
+/// whichever source begins earlier.
 fn open_archive(
     call: &RouteCall<'_, '_>,
     board: &Board,
@@ -283,9 +304,11 @@ fn open_archive(
     }
 }
 
-/// The way out if the node has no room for a state.
+/// The suggested remedy when the node has too little free space to rebuild a state.
 pub(super) const REBUILD_ELSEWHERE: &str = "run quorlite with --from on another machine";
 
+/// Returns the state at `moment` from the archive, reusing an already rebuilt state if `guard` has
+/// it.
 fn find_or_build(
     call: &RouteCall<'_, '_>,
     board: &Board,
@@ -293,7 +316,7 @@ fn find_or_build(
     refusal: Option<ApiError>,
     guard: &mut ScratchGuard,
 ) -> Result<RebuiltState, ApiError> {
-    // An entry names its state without a request to the target.
+    // An entry number identifies the state without a request to the backup target.
     if let Moment::Before(next @ 1..) = moment
         && let Some(state) = guard.find(&board.own_timeline()?, next - 1)
     {
@@ -323,7 +346,7 @@ fn find_or_build(
     Ok(state)
 }
 
-/// Whether this node's log shows that nothing was written after `entry`, up to `time`.
+/// Whether this node's history shows that nothing was written between `entry` and `time`.
 fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
     let (mut last, mut is_in_log) = (u64::MAX, true);
     while is_in_log && last > entry {
@@ -338,7 +361,8 @@ fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
 
 impl From<ArchiveError> for ApiError {
     fn from(error: ArchiveError) -> Self {
-        // The sentences name the options of the client. A node reads only its own timeline.
+        // The messages mention command-line options of the client, so adapt them for HTTP.
+        // `--timeline` is dropped because a node reads only its own timeline.
         let text = error.to_string();
         let words: Vec<&str> =
             text.split(' ').filter(|it| !it.starts_with("--timeline=")).collect();

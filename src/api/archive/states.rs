@@ -1,7 +1,11 @@
-//! `/db/archive/state`, `/query` and `/restore`: describe, query or load an earlier state.
+//! `/db/archive/state`, `/query` and `/restore`: describe, query or restore a historical state.
 //!
-//! The leader answers, because it knows which timeline is the cluster's. All three are POST, so
-//! that a page of another site cannot make a node rebuild a database.
+//! The leader serves these routes, because it knows the cluster's current timeline. All three are
+//! POST, so that a page on another website cannot make a node rebuild a database.
+//!
+//! `/db/archive/state` returns a tag of the form `STATE/LIVE`. A client can send that tag in
+//! `If-Match`, so that a later query or restore fails with 412 if the point in time now refers to a
+//! different state. A restore also fails if the live database has been replaced since.
 
 use std::io::Read as _;
 use std::time::Instant;
@@ -31,7 +35,7 @@ const REPLACED: &str = "the live database is not the one that was shown, because
 
 const ABANDONED: &str = "the client hung up before the restore began; nothing was done";
 
-/// Describes the state.
+/// Describes the requested historical state, and returns its tag.
 pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let state = requested_state(call)?;
@@ -44,7 +48,7 @@ pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(moments::of_state(call, call.served(call.json(&described)), state))
 }
 
-/// Answers as `/db/query` would have.
+/// Responds as `/db/query` would have in the requested state.
 pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (form, body) = (ResultOptions::new(SqlEndpoint::Query, call.params), call.body()?);
     let submission = call.parse(body, body::BodyFormat::JsonOrText)?;
@@ -55,19 +59,22 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     moments::read(call, opened, submission, form)
 }
 
-/// Loads the state like an uploaded file, so `/db/undo` takes it back.
+/// Replaces the live database with the requested state. The state is loaded like an uploaded file,
+/// so `/db/undo` reverts the restore.
 pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let state = requested_state(call)?;
     let (header, OpenState { database, point, keeper, turn }) = (state.header(), state);
-    // A second restore would replace the database that undoes the first, so they take turns.
+    // Restores run one at a time, because a second restore would replace the saved database that is
+    // needed to undo the first.
     let _turn = turn.map_or_else(|| call.api.scratch.lock(call.params.timeout()), Ok)?;
     let live = live_tag(call.api)?;
     if !conditions::wants(call.request, |wanted| split_tag(wanted) == (&database.tag, &live)) {
         return Err(ApiError::Text(412, REPLACED.to_owned()).into());
     }
-    // The turn may have come late. Whoever gave up expects later writes to stay.
+    // Waiting for the lock may have taken a long time. A client that has given up expects later
+    // writes to be kept.
     if call.request.client.is_gone() {
         return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
     }
@@ -78,7 +85,8 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut unread = Some((pages.map_err(scratch::failed)?, keeper));
     let read = |buffer: &mut [u8]| {
         let count = unread.as_mut().map_or(Ok(0), |(pages, _)| pages.read(buffer))?;
-        // The local past pins the live database, which would hold up the checkpoint of the load.
+        // Release the state at the end of its pages. A state from the undo log pins the live
+        // database, which would block the checkpoint of the load.
         if count == 0 && !buffer.is_empty() {
             unread = None;
         }
@@ -103,20 +111,21 @@ fn requested_state(call: &RouteCall<'_, '_>) -> Result<OpenState, ApiError> {
     check_shown(call, &state).map(|()| state)
 }
 
+/// Fails with 412 if `If-Match` specifies a different historical state.
 fn check_shown(call: &RouteCall<'_, '_>, state: &OpenState) -> Result<(), ApiError> {
     let is_shown = conditions::wants(call.request, |it| split_tag(it).0 == state.database.tag);
     if is_shown { Ok(()) } else { Err(ApiError::Text(412, OUTDATED.to_owned())) }
 }
 
-/// Changes whenever a file replaces the live database.
+/// Returns a tag that changes whenever a loaded file replaces the live database.
 fn live_tag(api: &Api) -> Result<String, ApiError> {
     let file = api.node.loaded_file(api.settings.apply_timeout)?;
-    // Each node numbers its own files.
+    // The node id is included because each node numbers its files independently.
     let name = format!("{} {}", api.node.cluster().id, file.display());
     Ok(format!("{:x}", crc32c::crc32c(name.as_bytes())))
 }
 
-/// Splits a tag of `If-Match` into those of the past state and of the live database.
+/// Splits an `If-Match` tag into the tags of the historical state and of the live database.
 fn split_tag(wanted: &str) -> (&str, &str) {
     let wanted = wanted.trim_matches('"');
     wanted.rsplit_once('/').unwrap_or((wanted, ""))

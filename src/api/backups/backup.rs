@@ -1,22 +1,23 @@
-//! `/db/backup`: online backups of the database.
+//! `/db/backup`: streams an online backup of the database.
 //!
-//! A backup reflects one log index, given in the headers. Its `ETag` changes with the content,
-//! which allows conditional requests. The tag is strong only if every node sends the same bytes. A
-//! failure in mid-transfer resets the connection, so that the client cannot mistake a partial
-//! backup for a complete one.
+//! A backup reflects exactly one log index, which the response headers report. Its `ETag` changes
+//! with the content, which allows conditional requests. The tag is strong only if every node would
+//! send the same bytes. A failure in mid-transfer resets the connection, so that the client cannot
+//! mistake a partial backup for a complete one.
 //!
-//! With `noleader` this node serves the backup, and `freshness` bounds its staleness as for a read
-//! at level none. A node refuses until it has applied the entries that its log held at startup,
-//! unless the request has `incomplete`.
+//! The leader normally serves the backup. With `noleader` this node does, and `freshness` bounds
+//! its staleness as for a read at level `none`. A node refuses until it has applied the entries
+//! that its log held at startup, unless the request has `incomplete`.
 //!
-//! The response has no `Accept-Ranges`. That header makes download tools ask for parts without
-//! `If-Range`, which this route refuses.
+//! # Resuming a download
 //!
-//! `ByteRange` on `/db/backup`: the rest of a download, from the same state or not at all.
+//! A `Range` request returns the rest of a download, but only from the same database state, so it
+//! must specify the `ETag` of the bytes that the client already has. RFC 9110 responds to a
+//! different tag with the whole file and status 200. This route refuses instead, because `wget -c`
+//! would append the end of the new file to the beginning of the old one.
 //!
-//! A request must name the `ETag` of the bytes that the client has. RFC 9110 answers another tag
-//! with the whole file and status 200. This file refuses instead, because `wget -c` would append
-//! the end of that file to the beginning of the old one.
+//! The response has no `Accept-Ranges`, because that header makes download tools request ranges
+//! without `If-Range`, which this route refuses.
 
 use std::io::Read as _;
 use std::sync::atomic::Ordering;
@@ -44,7 +45,7 @@ const TERM_HEADER: &str = "X-QUORLITE-RAFT-TERM";
 const STALE: &str =
     "this node's copy may be staler than freshness allows: ask the leader, or allow more";
 
-/// Error returned when `If-Match` is false.
+/// Error returned when `If-Match` does not match.
 const UNWANTED: &str = "the backup does not have the ETag that If-Match names, and a weak one (W/) \
                         never matches: start again without that header";
 
@@ -72,7 +73,8 @@ pub(in crate::api) fn backup(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::holding(moments::of_state(call, reply, state), job))
 }
 
-/// Runs `here` if this node may make the backup. Otherwise forwards or refuses the request.
+/// Calls `local_handler` if this node may serve the backup. Otherwise forwards or refuses the
+/// request.
 pub(in crate::api) fn serve(
     call: &mut RouteCall<'_, '_>,
     body: ForwardBody<'_>,
@@ -112,7 +114,7 @@ fn serve_locally(
         return Ok(answer);
     } else {
         let backup = call.node.backup_of(earlier, format, compress)?;
-        // A copy of the past does not protect the present.
+        // A backup of a historical state does not protect the current data, so it is not counted.
         if earlier.is_none() {
             count(call.api);
         }
@@ -121,7 +123,8 @@ fn serve_locally(
     Ok(sent(call, backup, format))
 }
 
-/// Answers a request whose conditions rule a backup out, without the cost of making one.
+/// Returns early with 304 or 412 if a conditional header rules out sending a backup, which avoids
+/// the cost of making one.
 pub(super) fn check_needed(
     call: &RouteCall<'_, '_>,
     earlier: Option<&EarlierState>,
@@ -134,7 +137,8 @@ pub(super) fn check_needed(
     Ok(failed_precondition(call, &head).map_or(Ok(()), Err)?)
 }
 
-/// Answers a false condition, in the order of RFC 9110, section 13.2.2.
+/// Returns the response for a failed precondition, or `None` if all hold. Evaluates them in the
+/// order of RFC 9110, section 13.2.2.
 fn failed_precondition(call: &RouteCall<'_, '_>, head: &BackupHead) -> Option<Reply> {
     let tag = etag(&head.tag);
     if !conditions::is_wanted(call.request, &tag) {
@@ -151,7 +155,8 @@ pub(in crate::api) fn count(api: &Api) {
     api.last_backup.store(now, Ordering::Relaxed);
 }
 
-/// Builds the response that streams a backup, if the conditions hold for this very state.
+/// Builds the response that streams `backup`. Evaluates the preconditions again, against the state
+/// that is actually sent.
 pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) -> Reply {
     let Backup { id, tag, length, source } = backup;
     let head = BackupHead { id, tag, length };
@@ -161,7 +166,8 @@ pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) ->
     let is_sql = matches!(format, Format::Sql { .. });
     let content_type = if is_sql { "application/sql" } else { "application/octet-stream" };
     let reply = described(reply::stream(length, source), &head).with("Content-Type", content_type);
-    // It is read after the content, so it covers all of that.
+    // The lineage (the ancestry of the database) is read after the backup was taken, so it covers
+    // everything in the backup.
     let lineage = if call.params.names_moment() {
         call.node.sources_at(id.index).unwrap_or_default().for_header()
     } else {
@@ -173,7 +179,8 @@ pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) ->
     call.served(reply.with(lineage::HEADER, lineage.to_string()))
 }
 
-/// Returns the journal mode of a format that consists of the database's own pages.
+/// Returns the journal mode for a format that is a page-for-page copy of the database, and `None`
+/// for other formats.
 pub(in crate::api) fn journal(format: &Format) -> Option<Journal> {
     match format {
         Format::Binary => Some(Journal::Wal),
@@ -182,12 +189,13 @@ pub(in crate::api) fn journal(format: &Format) -> Option<Journal> {
     }
 }
 
-/// Returns the length of an uncompressed backup that consists of the database's own pages.
+/// Returns the length of an uncompressed page-for-page backup. Panics for a backup of unknown
+/// length.
 pub(in crate::api) fn length_of(backup: &Backup) -> u64 {
     backup.length.expect("a snapshot knows the number of its pages")
 }
 
-/// Builds the error for a backup that would lack `count` unapplied entries.
+/// Builds the error message for a backup that would be missing `count` unapplied entries.
 fn refusal(count: u64, has_leader: bool) -> String {
     let (entries, they) = if count == 1 { ("entry", "it") } else { ("entries", "they") };
     let remedy = if has_leader {
@@ -214,9 +222,10 @@ pub(in crate::api) fn format(params: &Params) -> Option<Format> {
     }
 }
 
+/// Adds the headers that identify the backup: its `ETag`, log index and term.
 fn described(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
     let reply = reply.with("ETag", etag(tag)).with(INDEX_HEADER, id.index.to_string());
-    // The term of an earlier state is not known.
+    // The term of a historical state is not known.
     if id.term == 0 && id.index > 0 { reply } else { reply.with(TERM_HEADER, id.term.to_string()) }
 }
 
@@ -233,14 +242,15 @@ struct ByteRange {
     last: u64,
 }
 
-/// Answers a request for a part of a backup. Returns `None` if the whole backup is the answer.
+/// Responds to a `Range` request. Returns `None` if the whole backup should be sent instead.
 fn part_of(
     call: &RouteCall<'_, '_>,
     earlier: Option<&EarlierState>,
     format: &Format,
 ) -> Option<Reply> {
     let range = parse(call.request.header("Range")?)?;
-    // A client that asks from the first byte on has nothing to mix.
+    // A range that starts at the first byte cannot mix two states, so it gets the whole backup
+    // instead of a refusal.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
     let journal = match journal(format) {
         Some(journal) if !call.has(QueryFlag::Compress) => journal,
@@ -254,7 +264,7 @@ fn part_of(
         Ok(None) => return refuse(412, UNCOMPARED),
         Err(error) => return Some(call.fail(error.into())),
     };
-    // This comes before the check of the length, because curl takes status 416 for success.
+    // Check the tag before the length, because curl treats status 416 as success.
     let current = etag(&rest.tag);
     let is_other = call.request.headers_named("If-Range").any(|tag| tag != current);
     if is_other || !conditions::is_wanted(call.request, &current) {
@@ -263,7 +273,7 @@ fn part_of(
     Some(send_range(call, rest, range, format))
 }
 
-/// Sends `range` of a backup whose source stands at the first byte of that range.
+/// Sends `range` of a backup whose source is already positioned at the first byte of that range.
 fn send_range(call: &RouteCall<'_, '_>, rest: Backup, range: ByteRange, format: &Format) -> Reply {
     let ByteRange { first, last } = range;
     let whole = length_of(&rest);
@@ -283,7 +293,8 @@ fn send_range(call: &RouteCall<'_, '_>, rest: Backup, range: ByteRange, format: 
     reply
 }
 
-/// Parses `bytes=FIRST-` and `bytes=FIRST-LAST`. A server may ignore others (RFC 9110, 14.2).
+/// Parses `bytes=FIRST-` and `bytes=FIRST-LAST`. Returns `None` for other forms, which a server may
+/// ignore (RFC 9110, section 14.2).
 fn parse(header: &str) -> Option<ByteRange> {
     let number = |text: &str| if text.starts_with('+') { None } else { text.parse::<u64>().ok() };
     let (unit, range) = header.split_once('=')?;

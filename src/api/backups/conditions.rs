@@ -1,29 +1,31 @@
 //! Evaluates `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
 //!
-//! A tag here is a whole `ETag`: in quotes, and after `W/` if it is weak.
+//! In this module, a tag is a complete `ETag` value, including its quotes and, if it is weak, the
+//! `W/` prefix.
 
 use crate::http::Request;
 
-/// The prefix of a weak tag, which names the content but not its exact bytes.
+/// The prefix of a weak tag, which identifies the content but not its exact bytes.
 pub(in crate::api) const WEAK: &str = "W/";
 
-/// Whether `If-Match` lets the request go on. A weak tag matches nothing but `*`.
+/// Whether `If-Match` is absent or matches `tag`. A weak tag matches only `*`.
 pub(in crate::api) fn is_wanted(request: &Request<'_>, tag: &str) -> bool {
     wants(request, |wanted| wanted == tag && !tag.starts_with(WEAK))
 }
 
-/// Like `is_wanted`, for a route that compares each listed tag itself.
+/// Like `passes_if_match`, for a route that compares each listed tag itself.
 pub(in crate::api) fn wants(request: &Request<'_>, is_current: impl Fn(&str) -> bool) -> bool {
     request.header("If-Match").is_none() || names(request.headers_named("If-Match"), is_current)
 }
 
-/// Whether `If-None-Match` says that the client has this content. It compares weakly.
+/// Whether `If-None-Match` shows that the client already has this content. Uses weak comparison.
 pub(in crate::api) fn is_known(request: &Request<'_>, tag: &str) -> bool {
     let is_current = |known: &str| known.trim_start_matches(WEAK) == tag.trim_start_matches(WEAK);
     names(request.headers_named("If-None-Match"), is_current)
 }
 
-/// Whether a header is `*` or lists the current tag. No tag of this server holds a comma.
+/// Whether a header is `*` or lists the current tag. Splitting at commas is safe because no tag
+/// from this server contains one.
 fn names<'h>(mut lines: impl Iterator<Item = &'h str>, is_current: impl Fn(&str) -> bool) -> bool {
     lines.any(|line| line == "*" || line.split(',').map(str::trim).any(&is_current))
 }

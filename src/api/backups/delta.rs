@@ -1,9 +1,18 @@
-//! `/db/delta`, `/db/checksums` and `/db/patch`: backups and loads that send only what differs.
+//! The routes that transfer only the pages in which two databases differ (a delta).
 //!
-//! The node remembers nothing between requests. `db::delta` has the formats. No path begins like
-//! `/db/backup` or `/db/load`, because a server without deltas would take it for one of those.
+//! | route | request | response |
+//! |---|---|---|
+//! | `/db/delta` | the checksums of an old backup | the delta to the current database |
+//! | `/db/checksums` | nothing | the checksums of the current database |
+//! | `/db/patch` | a delta against the current database | the result of loading it |
 //!
-//! `/db/mirror`: what `quorlite mirror` lacks. `db::mirror` has the formats.
+//! The node keeps no state between these requests. The formats are defined in `db::delta`. None of
+//! the paths begins with `/db/backup` or `/db/load`, because a server without delta support would
+//! treat the request as one of those routes.
+//!
+//! `/db/mirror` serves `quorlite mirror`, which keeps a local SQLite file up to date. The client
+//! first gets a delta and a log position (`compare`), and then polls for the changes after that
+//! position (`follow`). Those formats are defined in `db::mirror`.
 
 use std::io::{Cursor, Read as _};
 use std::time::{Duration, Instant};
@@ -25,7 +34,8 @@ use crate::{memory, os};
 const NO_PAGES: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
                         and compress";
 
-/// Longest wait for a change. The user's permission is not checked meanwhile.
+/// The longest wait for a change. It is limited because the user's permission is not rechecked
+/// during the wait.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 const NO_POSITION: &str = "this route is for \"quorlite mirror\"";
@@ -33,12 +43,14 @@ const NO_POSITION: &str = "this route is for \"quorlite mirror\"";
 const TOO_MANY: &str =
     "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
 
-/// Answers the checksums of an old backup with the delta to the current database.
+/// Reads the checksums of an old backup from the body, and responds with the delta from that backup
+/// to the current database.
 pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
     backup::serve(call, ForwardBody::Unread, &|call| {
         backup::check_needed(call, None, &format)?;
-        // The backup starts first, so the limit on backups also bounds the checksums in memory.
+        // Start the backup first, so that the limit on concurrent backups also bounds the memory
+        // used for checksums.
         let new = call.node.backup(&format, false)?;
         let old = Checksums::read(&mut call.request.body).map_err(|error| {
             let way_out = "use \"quorlite backup --delta FILE\"";
@@ -62,7 +74,7 @@ pub(in crate::api) fn checksums(call: &mut RouteCall<'_, '_>) -> RouteResult {
     })
 }
 
-/// Makes the `ETag` weak, because it is that of the backup and the body has other bytes.
+/// Makes the `ETag` weak, because it identifies the backup while the body contains different bytes.
 fn weakened(mut reply: Reply) -> Reply {
     for (name, tag) in &mut reply.headers {
         if *name == "ETag" && !tag.starts_with(conditions::WEAK) {
@@ -99,7 +111,7 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
 }
 
-/// Returns the requested format if it consists of the database's own pages.
+/// Returns the requested format if it is an uncompressed page-for-page copy of the database.
 fn format(params: &Params) -> Option<Format> {
     if params.has(QueryFlag::Compress) {
         return None;
@@ -107,10 +119,11 @@ fn format(params: &Params) -> Option<Format> {
     backup::format(params).filter(|format| backup::journal(format).is_some())
 }
 
-/// Answers the checksums of a file with a position, and the delta that leads to it.
+/// Reads the checksums of a mirror file from the body. Responds with the current log position, and
+/// the delta that brings the file to that position.
 pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
     backup::serve(call, ForwardBody::Unread, &|call| {
-        // A new leader that has not applied all entries yet would seem to have lost them.
+        // A new leader that has not applied all entries yet would appear to have lost them.
         call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
         let (new, position) = MirrorSteps::first_backup(call.node)?;
         let old =
@@ -123,16 +136,19 @@ pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
     })
 }
 
-/// Answers the position in `If-Match` with the steps after it, and waits for one up to `watch`.
+/// Responds with the changes after the log position in `If-Match`. If there are none, waits up to
+/// `watch` for a change.
 pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
     let from = tag.and_then(MirrorPosition::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
     backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
         let _waiter = call.api.waiters.try_acquire().ok_or_else(|| reply::busy(TOO_MANY))?;
         let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
-        // A new leader may not have applied yet what the mirror has from the last one.
+        // A new leader may not yet have applied entries that the mirror received from the previous
+        // leader.
         call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
-        // The rest only waits, and can do so at the next leader.
+        // From here on the request only waits, and can continue to do so at the next leader, so a
+        // leadership transfer need not wait for it.
         call.admission = None;
         loop {
             let (seen, left) =
@@ -148,7 +164,7 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
             }
             drop(steps);
             call.node.await_change(seen, left)?;
-            // The user may have lost the permission meanwhile.
+            // The user may have lost the permission during the wait.
             call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
             if !call.node.is_leader() {
                 return Ok(call.not_leader());
@@ -157,7 +173,8 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
     })
 }
 
-/// The lineage must be read after the content, so that it covers all of it.
+/// Puts the lineage (the ancestry of the database) into a weak `ETag`. The caller must read the
+/// lineage after the content, so that it covers all of the content.
 fn with_lineage(reply: Reply, lineage: &Lineage) -> Reply {
     reply.with("ETag", format!("{}\"{lineage}\"", conditions::WEAK))
 }

@@ -1,7 +1,11 @@
-//! `/db/inspect`: checks and describes an upload as `quorlite restore --dry-run` does.
+//! `/db/inspect`: checks and describes an uploaded database file or SQL script without loading it,
+//! as `quorlite restore --dry-run` does.
 //!
-//! It is a route of its own, because an older leader would ignore a parameter of `/db/load` and
-//! load the file. It is never forwarded.
+//! The upload is stored in the node's temporary directory, and a script is run there in an empty
+//! database. The request is never forwarded to the leader.
+//!
+//! This is a separate route rather than a parameter of `/db/load`, because an older leader would
+//! ignore the parameter and load the file.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Seek as _, Write as _};
@@ -23,7 +27,8 @@ use crate::os;
 use crate::os::fs::File;
 use crate::util::stop::Stop;
 
-/// The names that a script drops or rewrites are held in memory. No real schema has as many.
+/// The limit on the total length of the names that a script drops or rewrites, which are held in
+/// memory. No real schema comes close to it.
 const NAMES_BYTES_MAX: usize = 256 << 10;
 
 pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -42,6 +47,7 @@ pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(call.json(&described)))
 }
 
+/// Stores the upload in a temporary file, validates it, and returns its description.
 fn check(
     body: &mut dyn Read,
     room: &Room,
@@ -68,7 +74,7 @@ fn check(
     Ok(described)
 }
 
-/// Runs SQL text in an empty database, and describes that.
+/// Runs an SQL script in an empty database, and describes the resulting database.
 fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, ApiError> {
     let mut script = File::open(script).map_err(scratch::failed)?;
     let free = os::free_bytes(&room.folder).map_err(scratch::failed)?;
@@ -97,7 +103,8 @@ fn describe_upload(path: &Path) -> Result<Value, ApiError> {
     }
 }
 
-/// Lists what a script drops or rewrites. An empty database shows no trace of that.
+/// Lists the objects that a script drops or rewrites, since running it in an empty database does
+/// not reveal them.
 fn risks(script: &mut dyn Read) -> Result<Value, ApiError> {
     let (mut statements, mut found, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
     while let Some(sql) = statements.next().map_err(scratch::failed)? {
@@ -112,7 +119,8 @@ fn risks(script: &mut dyn Read) -> Result<Value, ApiError> {
     Ok(found.iter().map(|(verb, name)| json!({ "verb": verb, "name": name })).collect())
 }
 
-/// Returns the verb and the object of a valid statement that can destroy data.
+/// Returns the verb and the object name of a statement that can destroy data, or `None` for other
+/// statements. `sql` must be valid.
 fn risk(sql: &str) -> Option<(&'static str, String)> {
     let is_in = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
     let mut depth = 0;

@@ -1,12 +1,12 @@
-//! `/db/load` and `/boot`: import a database file or SQL text.
+//! The routes that replace the database: `/db/load`, `/boot` and `/db/undo`.
 //!
-//! The body is streamed. This file peeks at its first bytes to reject obvious errors early. The
-//! node then validates the upload before loading it, so an invalid file changes nothing.
+//! `/db/load` imports a database file or SQL text, and `/boot` imports a file into a single-node
+//! cluster. The body is streamed. This module peeks at its first bytes to reject obvious errors
+//! early. The node then validates the upload before loading it, so an invalid file changes nothing.
 //!
-//! `/db/undo`: describes or loads the database that the last load replaced.
-//!
-//! The leader loads its own copy like an upload. The other nodes therefore need no such copy, and
-//! a second undo takes back the first.
+//! `/db/undo` describes or reloads the database that the last load replaced. The leader loads its
+//! saved copy like an upload, so the other nodes need no such copy, and a second undo reverts the
+//! first.
 
 use std::io::{self, Read, sink};
 use std::time::Instant;
@@ -38,8 +38,9 @@ use crate::util::streams;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
 const PEEK_BYTES: usize = 512;
-/// How much more to read of a file that claims to be too large for the disk, to detect truncation.
-/// A client sends about this much before it checks for a response.
+/// How many more bytes to read from an upload whose header claims a size too large for the disk, in
+/// order to detect that it is truncated. A client sends about this much before it checks for a
+/// response.
 const REST_BYTES_MAX: u64 = 16 << 20;
 /// A body shorter than this cannot be booted from.
 const BOOT_BYTES_MIN: usize = 32;
@@ -51,7 +52,7 @@ const NOTHING_KEPT: &str = "there is nothing to undo: the leader keeps no previo
 const OUTDATED: &str = "the previous database is not the one that was shown, because of another \
     load or a new leader; nothing was changed, so look at it again";
 
-/// Replaces the database by a file, or runs SQL text.
+/// Replaces the database with an uploaded file, or runs uploaded SQL text.
 pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
@@ -68,7 +69,8 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     let mut reply = loaded(call, &answer, started);
     let is_blank = watch.as_ref().is_some_and(|watch| !watch.has_statement());
-    // The status and the body are those of rqlite, which accepts an empty file.
+    // Only warn, because the status and the body must match those of rqlite, which accepts an empty
+    // file.
     if was_empty(&answer) || is_blank && !has_failed(&answer) {
         log::warn!("/db/load: {NOTHING_LOADED}");
         reply = reply.with(WARNING_HEADER, NOTHING_LOADED);
@@ -86,7 +88,7 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(watch.annotate(reply))
 }
 
-/// An upload that is empty, also after decompression, gets no log entry.
+/// Whether the upload was empty, possibly after decompression. Such an upload gets no log entry.
 fn was_empty(answer: &Answer) -> bool {
     answer.index == 0
 }
@@ -107,9 +109,10 @@ fn has_failed(answer: &Answer) -> bool {
     answer.outcomes.iter().any(|outcome| matches!(outcome.result, StatementResult::Failed(_)))
 }
 
-/// A file does not say whether its last cluster enforced foreign keys, and this one may not.
+/// Adds a warning if this cluster ignores foreign keys, because a loaded file does not record
+/// whether its previous cluster enforced them.
 fn with_warning(call: &RouteCall<'_, '_>, reply: Reply) -> Reply {
-    // A script with `keep_past` only takes back some rows of this cluster.
+    // A script with `keep_past` only reverts rows of this cluster, so it needs no warning.
     if !call.has(QueryFlag::KeepPast) && call.node.ignores_foreign_keys() {
         reply.with(WARNING_HEADER, FOREIGN_KEYS_ARE_OFF)
     } else {
@@ -129,7 +132,7 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if start.len() < BOOT_BYTES_MIN {
         return Ok(reply::text(503, "EOF"));
     }
-    // The node words the refusal of an encrypted file.
+    // An encrypted file is passed on, because the node has a specific error message for it.
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
@@ -146,7 +149,8 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(with_warning(call, reply::empty(200)))
 }
 
-/// Passes the upload to the node, and shows it to `watch` on the way.
+/// Streams the upload to the node, feeding it to `watch` on the way. Adds a hint to the error if
+/// the client may have mangled a binary file.
 fn take(
     call: &mut RouteCall<'_, '_>,
     start: &[u8],
@@ -154,7 +158,7 @@ fn take(
     watch: Option<&mut TextWatch>,
 ) -> Result<Answer, LoadError> {
     transfer(call, start, accept, watch).map_err(|error| match error {
-        // Otherwise the user would conclude that the backup itself is damaged.
+        // Without the hint, the user would conclude that the backup itself is damaged.
         LoadError::BadFile(problem) if mangled::may_be_mangled(call.request, start) => {
             LoadError::BadFile(format!("{problem}. {SEND_FILE}"))
         }
@@ -162,8 +166,8 @@ fn take(
     })
 }
 
-/// A file shorter than its header claims is reported as truncated, even if the claimed size exceeds
-/// the free disk space.
+/// Streams the upload to the node. A file that is shorter than its header claims is reported as
+/// truncated, even if the claimed size exceeds the free disk space.
 fn transfer(
     call: &mut RouteCall<'_, '_>,
     start: &[u8],
@@ -196,13 +200,15 @@ fn transfer(
     }
 }
 
-/// What a loaded file descends from. Only scheduled backups need to know.
+/// Returns the lineage (ancestry) to record for a loaded file. Returns `None` if the request
+/// specifies none and there are no scheduled backups, which are its only consumer.
 pub(super) fn origin<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Lineage> {
     let ancestors = &call.params.ancestors;
     (call.api.backups().is_some() || !ancestors.is_empty()).then_some(ancestors)
 }
 
-/// Whether the body has only disallowed pragmas. A script with other statements skips them.
+/// Whether the body consists only of disallowed pragmas. In a script that also has other
+/// statements, such pragmas are skipped instead.
 fn is_refused(start: &[u8]) -> bool {
     let mut text = Vec::new();
     // Invalid text is rejected later, when the whole body is read.
@@ -217,7 +223,7 @@ fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
     start.map_err(|error| reply::text(400, &format!("cannot read the request body: {error}")))
 }
 
-/// GET describes the previous database. POST also loads it.
+/// GET describes the database that the last load replaced. POST also loads that database.
 pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let wait_max = call.api.settings.apply_timeout;
@@ -235,7 +241,7 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Ok(unusable(&why)),
             loaded => loaded?,
         };
-        // Writes go on while the file is checked and sent.
+        // Writes continue while the file is checked and sent, so the count may be out of date.
         later.is_exact &= loaded.index == counted_to + 1;
         match loaded.outcomes.first().map(|outcome| &outcome.result) {
             Some(StatementResult::Failed(why)) => return Ok(unusable(why)),

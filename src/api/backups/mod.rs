@@ -1,4 +1,6 @@
-//! The routes for backups and loads.
+//! The HTTP routes that download the database (`backup`, `delta`), replace it (`load`), describe a
+//! database file (`inspect`) and manage scheduled backups (`scheduled`). `conditions` evaluates
+//! their conditional request headers.
 
 pub(super) mod backup;
 pub(super) mod conditions;

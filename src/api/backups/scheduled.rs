@@ -1,7 +1,10 @@
-//! `/backups`: lists the scheduled backups at their targets, or takes them at once.
-//! `/backups/sync` waits until the targets have all acknowledged writes.
-//! `/backups/claim` makes this cluster the one that a plain restore gives.
-//! `/backups/pins` takes or deletes a named backup that retention never removes.
+//! The routes for scheduled backups. The leader serves them, through the `Board` that holds the
+//! state of all backup targets (the configured destinations).
+//!
+//! * `/backups` lists the backups at the targets (GET), or takes a backup immediately (POST).
+//! * `/backups/sync` waits until the targets have all acknowledged writes.
+//! * `/backups/claim` makes this cluster's timeline the one that a restore chooses by default.
+//! * `/backups/pins` takes or deletes a pin (a named backup that retention never removes).
 
 use serde_json::{Map, Value, json};
 
@@ -30,13 +33,14 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let board = call.api.backups().ok_or_else(none)?;
     let waits = || call.node.is_leader() && !call.request.client.is_gone();
     let (is_empty, found) = if call.request.method == Method::Post {
-        // Otherwise an outdated database could be reported as unchanged since its last backup.
+        // Without this wait, an outdated database could be reported as unchanged since its last
+        // backup.
         call.node.await_inherited(call.params.timeout())?;
         let taken = board.take_now(&waits);
         (taken.targets.is_empty(), json!(taken))
     } else {
         let listed = board.inventory(|| {
-            // A new leader that has not applied all entries yet would seem to have lost them.
+            // A new leader that has not applied all entries yet would appear to have lost them.
             call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
             DataVersion::of(&call.node.content_tag(), &call.node.lineage().1)
         });
@@ -76,7 +80,8 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
     let answer = if is_new {
-        // Queued writes are acknowledged before they reach the database.
+        // Queued writes are acknowledged before they reach the database, so flush them into the
+        // backup.
         let FlushedQueues { warnings, .. } = flush_queues(call)?;
         call.node.await_inherited(call.params.timeout())?;
         let mut answer =
@@ -113,6 +118,8 @@ pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(call.json(&json!(board.transfers()))))
 }
 
+/// Flushes the write queues of all members, and waits until the targets have all acknowledged
+/// writes. Responds with 424 if a target failed or queued writes may have been lost.
 pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;
     let malformed = || reply::text(400, r#"the body must be empty, or {"read_back": ["LABEL"]}"#);
@@ -123,10 +130,11 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let FlushedQueues { warnings, losses } =
         if labels.is_empty() { flush_queues(call)? } else { FlushedQueues::default() };
     let changed = || reply::text(503, "the leader or its targets have changed: ask again");
-    // A node that only believes that it leads would miss the writes of its successor.
+    // A deposed leader that has not noticed yet would miss the writes of its successor.
     let term = call.node.confirm_lead(call.params.timeout()).map_err(|_| changed())?;
     call.node.wait_applied(call.params.timeout()).map_err(|why| reply::text(503, &why))?;
-    // A broken file may name further targets, but it does not affect those of the cluster.
+    // An invalid configuration file may define further targets, so it fails a sync of all targets.
+    // It does not affect targets that are stored in the cluster state and requested by label.
     if let (Err(why), []) = (board.reload(), &labels[..]) {
         return Ok(reply::text(409, &why.to_string()));
     }
@@ -141,22 +149,25 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let has_failed = targets.iter().any(|it| it.error.is_some());
     let lost_queues = losses.keys().cloned().collect();
     let mut reply = call.json(&json!(SyncAnswer { targets, warnings, lost_queues }));
-    // Behind a failed target, the loss could be overlooked.
+    // Mark the losses as reported only if all targets succeeded, because a failure could hide them
+    // from the user.
     if !losses.is_empty() && !has_failed && waits() {
         ask_queues(call, &json!({ "reported": losses }));
     }
     if has_failed || !losses.is_empty() {
-        // A script that only looks at the status must not switch the box off.
+        // A script that checks only the status must not conclude that it is safe to switch off the
+        // host.
         reply.status = 424;
     }
     Ok(call.served(reply))
 }
 
+/// Parses the body of `/backups/sync`. Returns `None` if it is malformed.
 fn sync_request(body: &[u8]) -> Option<SyncRequest> {
     if matches!(body.trim_ascii(), b"" | b"{}") {
         return Some(SyncRequest::default());
     }
-    // A struct could also be read from a list.
+    // Parse an object first, because serde would also accept a JSON array for a struct.
     let object: Map<_, _> = serde_json::from_slice(body).ok()?;
     let request: SyncRequest = serde_json::from_value(object.into()).ok()?;
     (!request.accept || !request.read_back.is_empty()).then_some(request)
@@ -165,7 +176,8 @@ fn sync_request(body: &[u8]) -> Option<SyncRequest> {
 #[derive(Default)]
 struct FlushedQueues {
     warnings: Vec<String>,
-    /// By node id, the number of a loss that no sync has reported.
+    /// For each node id, the number that identifies a possible loss of queued writes that no sync
+    /// has reported yet.
     losses: Map<String, Value>,
 }
 
@@ -174,7 +186,8 @@ fn ask_queues(call: &RouteCall<'_, '_>, question: &Value) -> Vec<(Member, Value)
     api.ask_all("flush", question, FLUSH_MAX * 2, &|| api.answer_flush(question))
 }
 
-/// Each member acknowledges queued writes before they reach the leader.
+/// Makes all members flush their write queues. A member acknowledges queued writes before they
+/// reach the leader, so a backup would otherwise miss them.
 fn flush_queues(call: &RouteCall<'_, '_>) -> Result<FlushedQueues, Reply> {
     let (mut warnings, mut losses) = (Vec::new(), Map::new());
     for (Member { id, .. }, answer) in ask_queues(call, &json!({})) {

@@ -1,13 +1,14 @@
-//! `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`: manage membership and the log.
+//! The routes that manage membership, leadership and the log.
 //!
-//! The node makes the decisions; this file only translates to and from HTTP. Requests that need the
-//! leader are forwarded to it.
+//! * `/nodes` and `/leader` describe the members, and POST to `/leader` transfers leadership.
+//! * `/remove`, `/promote` and `/demote` remove a member, or make it a voter or a read replica.
+//! * `/snapshot` and `/reap` concern log compaction.
+//! * `/takeover` makes a surviving node a cluster of its own, and `/rejoin` makes another node join
+//!   that cluster. GET describes what would happen, and POST starts it. Both concern the node that
+//!   receives the request, so they are never forwarded.
 //!
-//! `/promote` and `/demote`: make a member a voter or a read replica.
-//!
-//! `/takeover` and `/rejoin`: `GET` says what would happen, and `POST` orders it.
-//!
-//! Both concern the node that gets the request, so they are never forwarded.
+//! The `node` layer makes the decisions; this module only translates to and from HTTP. Requests
+//! that need the leader are forwarded to it.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -33,8 +34,9 @@ use crate::stats::{self, Stat};
 /// Polling interval while waiting for a leadership transfer.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// Transfers that a caller with `wait` gets. On a slow machine the successor may be late, or lose
-/// its election. Each attempt holds up writes, so there are few.
+/// The number of leadership transfers attempted for a request with `wait`. On a slow machine the
+/// successor may be late or lose its election. The number is small because each attempt blocks
+/// writes.
 const HAND_OVERS_MAX: u32 = 3;
 
 /// Probes the members and returns them as a map by id, or as a list.
@@ -73,7 +75,7 @@ pub(in crate::api) fn probe(
     described.collect()
 }
 
-/// The members that have answered a [`probe`].
+/// Returns the members that responded to a [`probe`].
 pub(in crate::api) fn reachable<'m>(
     members: &[&'m Member],
     probed: &[ListedMember],
@@ -110,7 +112,7 @@ pub(in crate::api) fn leader(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!(describe(call.api, leader, &cluster, health.get(leader.id.as_str())))))
 }
 
-/// Transfers leadership to the member named in the body, or to any member if none is named.
+/// Transfers leadership to the member specified in the body, or to any member if none is specified.
 pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.small_body()?;
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
@@ -120,7 +122,8 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     });
     let target = match target_of(&body) {
         Ok(id) => id,
-        // `curl -d` sends JSON as a form. rqlite ignores a body of another type, so no error here.
+        // `curl -d` labels JSON as a form. rqlite ignores a body of any other type than JSON, so a
+        // parse error is ignored here too.
         Err(_) if !is_json => String::new(),
         Err(why) => return Ok(reply::text(400, &why.to_string())),
     };
@@ -139,7 +142,7 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
 }
 
-/// Removes the member that the body names.
+/// Removes the member specified in the body.
 pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.small_body()?;
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
@@ -168,8 +171,8 @@ pub(in crate::api) fn reap(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::bytes(b"{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n".to_vec()))
 }
 
-/// Transfers leadership, and waits up to `timeout` for another node to lead. Tries again if this
-/// node keeps the leadership or is elected again.
+/// Transfers leadership, and waits up to `timeout` for another node to become leader. Tries again
+/// if this node remains the leader or is re-elected.
 fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), MemberError> {
     let began = Instant::now();
     let is_successor_up = || {
@@ -196,7 +199,8 @@ fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), M
     }
 }
 
-/// Waits up to `timeout` for the leader that follows `term`. Returns whether it is another node.
+/// Waits up to `timeout` for a leader in a term after `term`. Returns true if that leader is
+/// another node.
 fn is_handed_over(api: &Api, term: u64, timeout: Duration) -> bool {
     let began = Instant::now();
     loop {
@@ -242,7 +246,7 @@ fn describe(
     }
 }
 
-/// Why a body names no node.
+/// The reason why a request body does not specify a valid node id.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::api) enum BadNodeId {
     #[error("invalid JSON: invalid character '{0}' looking for beginning of value")]
@@ -253,7 +257,7 @@ pub(in crate::api) enum BadNodeId {
     NotText,
 }
 
-/// The `id` of `{"id":"..."}`, empty when there is none.
+/// Returns the `id` of a body `{"id":"..."}`, or an empty string if it has none.
 pub(in crate::api) fn target_of(body: &[u8]) -> Result<String, BadNodeId> {
     let fields: Map<String, Value> = serde_json::from_slice(body)
         .map_err(|error| not_json(body).map_or(BadNodeId::Json(error), BadNodeId::NotJson))?;
@@ -281,7 +285,7 @@ pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
     id.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 
-/// Makes the member that the body names a voter or a read replica.
+/// Makes the member specified in the body a voter or a read replica.
 pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> RouteResult {
     let body = call.small_body()?;
     let Some(id) = only_id(&body) else {
@@ -289,7 +293,7 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
     };
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
-    // The node itself refuses a replica that does not answer.
+    // An unreachable replica is not refused here, because `node.assign` refuses it.
     let info = replica.and_then(|it| call.api.ask_info(&it.raft_address, ASK_MAX).ok());
     if let Some(why) = info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
     {
@@ -299,7 +303,8 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
     Ok(call.served(reply::empty(200)))
 }
 
-/// What speaks against a vote for the node that gave this `info`. Older releases say nothing.
+/// Returns the reason why the node that sent `info` must not become a voter, if there is one. Older
+/// releases do not report the relevant fields, and so are never blocked.
 fn promotion_blocker(info: &ProbeAnswer, has_cdc: bool) -> Option<String> {
     if let Some(trouble) = &info.trouble {
         return Some(format!("it cannot write now: {trouble}"));
@@ -311,7 +316,7 @@ fn promotion_blocker(info: &ProbeAnswer, has_cdc: bool) -> Option<String> {
     })
 }
 
-/// Describes a takeover or a rejoin. POST also orders it.
+/// Describes a takeover or a rejoin. POST also starts it.
 pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: RecoveryCommand) -> RouteResult {
     let orders = call.request.method == Method::Post;
     let mut plan = call.node.monitor().plan(call.node, step);

@@ -1,6 +1,6 @@
-//! The responses of the routes in this folder that the client or `doctor` read too.
+//! The JSON bodies of the membership and scrub routes that the client or `doctor` also read.
 //!
-//! Older releases and rqlite send fewer fields.
+//! Many fields are optional, because older releases and rqlite send fewer of them.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,25 +23,25 @@ pub(crate) struct ListedMember {
     pub(crate) id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) api_addr: Option<String>,
-    /// Its Raft address.
+    /// The member's Raft address.
     pub(crate) addr: String,
-    /// The version of rqlite's API. It is empty if the member is unreachable.
+    /// The version of rqlite's API that the member implements. Empty if the member is unreachable.
     pub(crate) version: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) quorlite_version: Option<String>,
     pub(crate) voter: bool,
     pub(crate) leader: bool,
     pub(crate) reachable: bool,
-    /// Why it is unreachable.
+    /// The reason why the member is unreachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
     /// The duration of the probe, in seconds and as text.
     pub(crate) time: f64,
     pub(crate) time_s: String,
-    /// The entries that it has yet to apply.
+    /// The number of entries that the member has yet to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) behind: Option<u64>,
-    /// `None` for the default.
+    /// The member's `-raft-priority`, or `None` if it is the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) priority: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,22 +50,22 @@ pub(crate) struct ListedMember {
     pub(crate) lost_writes: Option<String>,
 }
 
-/// The response to `/takeover` and `/rejoin`.
+/// The response to `/takeover` and `/rejoin`, the two steps of a manual failover.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct RecoveryAnswer {
     pub(crate) id: String,
-    /// Why the node would not do it. There is no warning then.
+    /// The reason why the node would refuse the operation. If set, there is no `warning`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) refusal: Option<String>,
-    /// What it does, and what may be lost.
+    /// A description of what the operation does, and of what may be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_settings: Option<String>,
-    /// The file that gets the node's data.
+    /// The file to which the node's data is saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) file: Option<String>,
-    /// How far the last order has come.
+    /// The progress of the most recently started operation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<RecoveryStage>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -78,20 +78,21 @@ pub(crate) enum RecoveryStage {
     Running,
     Done,
     Failed,
-    /// That of a later release.
+    /// A stage that only a later release knows.
     #[serde(other)]
     Unknown,
 }
 
-/// The response to `/scrub` and `/repair`, and a part of `/status`.
+/// The response to `/scrub` and `/repair`, and a part of `/status`. A scrub is a check of the
+/// node's whole database for corruption.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ScrubState {
     pub(crate) running: bool,
     pub(crate) repairing: bool,
-    /// The scrubs since the node's start.
+    /// The number of scrubs finished since the node started.
     pub(crate) finished: u64,
     pub(crate) damage: Option<String>,
-    /// Up to release 0.3.0, these three are missing.
+    /// This field and the next two are missing up to release 0.3.0.
     pub(crate) pages_healed: Option<u64>,
     pub(crate) pages_unhealed: Option<Vec<u32>>,
     pub(crate) applied: Option<u64>,
@@ -128,7 +129,7 @@ pub(crate) struct ScrubFinding {
     pub(crate) what: String,
 }
 
-/// A table that was checked only by its checksums.
+/// A table that was checked only by its page checksums.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SkippedTable {
     pub(crate) table: String,
@@ -138,7 +139,7 @@ pub(crate) struct SkippedTable {
 /// How the database compares with those of the other nodes; see [`crate::node::Comparison`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ScrubComparison {
-    /// `alone`, `same`, `differ`, `split` or `unknown`. The client also prints any other.
+    /// `alone`, `same`, `differ`, `split` or `unknown`. The client prints other values as they are.
     pub(crate) result: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) with: Option<Vec<String>>,
@@ -150,15 +151,15 @@ pub(crate) struct ScrubComparison {
     pub(crate) why: Option<String>,
 }
 
-/// The request of `/repair/page`.
+/// The request body of `/repair/page`: a replacement for a damaged page.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PageOffer {
     pub(crate) page: u32,
-    /// In Base64.
+    /// The page content, encoded in base64.
     pub(crate) bytes: String,
 }
 
-/// Its response.
+/// The response to `/repair/page`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PageOutcome {
     pub(crate) healed: bool,

@@ -1,6 +1,9 @@
-//! Probes other nodes for their version, progress and URL scheme.
+//! Probes other nodes for their version, progress and URL scheme, and provides the helpers for
+//! other node-to-node calls.
 //!
-//! Probes run in parallel. A node that does not respond within [`ASK_MAX`] counts as unreachable.
+//! A probe is the call `info` on a member's Raft address. `/nodes`, the health checks and redirects
+//! to the leader use the results. Probes run in parallel, and a node that does not respond within
+//! [`ASK_MAX`] counts as unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -32,7 +35,7 @@ const SCHEMES_MAX: usize = 1000;
 /// certificate needs no membership change.
 pub(in crate::api) type SchemeCache = Mutex<BTreeMap<String, (&'static str, Instant)>>;
 
-/// Why a member does not count as reachable.
+/// The reason why a member does not count as reachable.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::api) enum ProbeError {
     #[error("not asked")]
@@ -43,16 +46,17 @@ pub(in crate::api) enum ProbeError {
     OtherNode(String),
 }
 
-/// What the API adds to a node's answer to `info`. Older releases have fewer fields.
+/// The fields that the API layer adds to a node's response to the call `info`. Older releases send
+/// fewer of them.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ProbeAnswer {
     priority: Option<u64>,
     pages_healed: u64,
     lost_writes: Option<String>,
-    /// Whether it captures changes.
+    /// Whether the node has change data capture enabled.
     pub(super) cdc: Option<bool>,
-    /// Why it cannot write now.
+    /// The reason why the node cannot write at present.
     pub(super) trouble: Option<String>,
     commit: Option<u64>,
     applied: Option<u64>,
@@ -61,7 +65,8 @@ pub(super) struct ProbeAnswer {
     quorlite_version: Option<String>,
     http: String,
     https: bool,
-    /// These two are from the node's own part of the answer.
+    /// This field and `in_doubt` are only read here, because the `node` layer writes them into the
+    /// response.
     #[serde(skip_serializing)]
     member: Option<AnsweringMember>,
     #[serde(skip_serializing)]
@@ -77,19 +82,19 @@ struct AnsweringMember {
 pub(in crate::api) struct MemberProbe {
     /// The member's version, or the reason it was unreachable.
     pub(in crate::api) version: Result<String, ProbeError>,
-    /// Its release of Quorlite, if it has said.
+    /// The member's Quorlite release, if it reported one.
     pub(in crate::api) release: Option<String>,
     /// Duration of the probe.
     pub(in crate::api) time: Duration,
     /// The member's commit and applied indexes. Older versions do not report them.
     pub(in crate::api) progress: Option<(u64, u64)>,
-    /// The member's `-raft-priority`, if it has said.
+    /// The member's `-raft-priority`, if it reported one.
     pub(in crate::api) priority: Option<u64>,
-    /// The damaged pages that it has healed since its start.
+    /// The number of damaged pages that the member has repaired since it started.
     pub(in crate::api) pages_healed: u64,
-    /// Its alarm, while it keeps writes that the cluster has lost.
+    /// The member's warning, while it holds writes that the rest of the cluster has lost.
     pub(in crate::api) lost_writes: Option<String>,
-    /// It may have lost entries, and does not vote as usual yet.
+    /// Whether the member may have lost log entries, and therefore does not vote normally yet.
     pub(in crate::api) is_in_doubt: bool,
 }
 
@@ -138,7 +143,7 @@ impl Api {
         self.remote.forwarder.ask(address, "cdc", question, timeout, credentials)
     }
 
-    /// Like [`Self::ask_within`], for a question that a node answers at once.
+    /// Like [`Self::ask_within`], with a short timeout for a call that a node answers immediately.
     pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> NodeCallResult {
         self.ask_within(address, name, question, ASK_MAX)
     }
@@ -205,7 +210,7 @@ impl Api {
                 (release, priority) = (info.quorlite_version, info.priority);
                 (pages_healed, lost_writes) = (info.pages_healed, info.lost_writes);
                 is_in_doubt = info.in_doubt;
-                // A version that omits the field has no TLS support.
+                // A release that omits the `https` field has no TLS support.
                 let scheme = if info.https { "https" } else { "http" };
                 let mut known = os::lock(&self.schemes);
                 if known.len() >= SCHEMES_MAX {

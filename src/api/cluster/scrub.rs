@@ -1,10 +1,10 @@
-//! `/scrub` verifies this node's database, and `/repair` replaces it with the leader's.
+//! The routes that check and repair this node's own database. None of them is forwarded.
 //!
-//! Nothing here is forwarded. Both return 202 at once, or with `wait` return 200 when done.
-//!
-//! `/db/digest`: a hash of the database content, identical on every node.
-//!
-//! The request is never forwarded. To compare nodes, stop writing and ask each for the same index.
+//! * `/scrub` checks the whole database for corruption, and `/repair` replaces it with the
+//!   leader's. Both return 202 immediately, or with `wait` return 200 when done.
+//! * `/repair/page` replaces one damaged page with bytes from the client.
+//! * `/db/digest` returns a hash of the database content, which is identical on every node at the
+//!   same log index. To compare nodes, stop writing and request the same index from each.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +24,7 @@ use crate::duration;
 use crate::http::Reply;
 use crate::node::{Comparison, DigestError, ScrubReport};
 
-/// The largest page, in base64 and JSON.
+/// The body limit of `/repair/page`, which fits the largest page when encoded as base64 in JSON.
 const OFFER_BYTES_MAX: u64 = 96 << 10;
 
 pub(in crate::api) fn scrub(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -37,7 +37,7 @@ pub(in crate::api) fn repair(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(answer(call))
 }
 
-/// Heals one page with bytes that the client has taken from a backup.
+/// Repairs one page with bytes that the client has taken from a backup.
 pub(in crate::api) fn offer_page(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = body::read_up_to(call.request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
     let offer = serde_json::from_slice::<PageOffer>(&body).ok();

@@ -1,7 +1,9 @@
-//! `/console/`: the page for browsers. Its files are beside this one, and are served as they are.
+//! `/console/`: serves the web console.
 //!
-//! The page uses the public API, so it can do nothing that its user may not. `main.js` starts it,
-//! and each file in `views` is one view. `scripts/check-console` checks their format and types.
+//! The console's files are in this module's directory. They are embedded in the binary and served
+//! unchanged. The page uses only the public API, so it can do nothing that its user is not
+//! permitted to do. `main.js` starts the page, and each file in `views` is one view.
+//! `scripts/check-console` checks their format and types.
 
 use serde_json::json;
 
@@ -14,7 +16,8 @@ use crate::backup::Board;
 use crate::http::{Reply, Request};
 use crate::util::packed::{PackedText, include_packed};
 
-/// Only our own files run, no text can become markup, and no page can frame this one.
+/// The Content Security Policy: only the console's own files run, no string can be turned into
+/// markup, and no other page can frame the console.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -25,7 +28,8 @@ const HEADERS: [(&str, &str); 6] = [
     ("Referrer-Policy", "same-origin"),
     ("X-Content-Type-Options", "nosniff"),
     ("X-Frame-Options", "DENY"),
-    // The browser asks each time, so that it never mixes the files of two versions.
+    // The browser revalidates each file on every load, so that it never mixes files from two
+    // versions.
     ("Cache-Control", "private, no-cache"),
 ];
 
@@ -100,11 +104,12 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
     Some(reply.with("Content-Type", content_type).with("ETag", tag))
 }
 
-/// Says what the caller may do. The page cannot try it out, because a 401 opens a password prompt.
+/// Returns the caller's name and permissions. The page cannot discover them by trial, because a 401
+/// response opens the browser's password prompt.
 fn session(call: &RouteCall<'_, '_>) -> Reply {
     let (users, address) = (call.api.users(), call.request.peer.ip());
     let mut caller = Credentials::read(call.request.headers_named("Authorization"));
-    // If everybody may use the console, nobody has verified the password yet.
+    // If anonymous users may use the console, the password has not been verified yet.
     if !users.is_some_and(|users| matches!(users.identify(&caller, address), Verdict::Allowed)) {
         caller = Credentials::None;
     }
@@ -130,7 +135,7 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
     call.json(&session)
 }
 
-/// Makes the browser ask for a password, even if everybody may use the console.
+/// Makes the browser prompt for a password, even if anonymous users may use the console.
 fn sign_in(call: &RouteCall<'_, '_>) -> Reply {
     let caller = Credentials::read(call.request.headers_named("Authorization"));
     let verdict = call.api.users().map(|it| it.identify(&caller, call.request.peer.ip()));

@@ -14,7 +14,7 @@ use crate::util::utc;
 /// Larger integers are Unix milliseconds: as seconds they would be past the year 33,000.
 const SECONDS_MAX: u64 = 1_000_000_000_000;
 
-/// The date in `text` as RFC 3339; `None` when there is none.
+/// Returns the date in `text` as RFC 3339, or `None` if `text` is not a date.
 pub(in crate::api) fn from_text(text: &str) -> Option<String> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_at_checked(10).filter(|(date, _)| is_date(date))?;
@@ -32,14 +32,16 @@ pub(in crate::api) fn from_text(text: &str) -> Option<String> {
     Some(out)
 }
 
-/// The seconds or milliseconds since 1970 as RFC 3339; `None` beyond the year 9999.
+/// Formats seconds or milliseconds since the Unix epoch as RFC 3339. Returns `None` beyond the
+/// year 9999.
 pub(in crate::api) fn from_integer(value: i64) -> Option<String> {
     let is_milliseconds = value.unsigned_abs() > SECONDS_MAX;
     let nanoseconds = i128::from(value) * if is_milliseconds { 1_000_000 } else { 1_000_000_000 };
     utc::rfc3339(nanoseconds)
 }
 
-/// The hour, minute, second, digits after the point, and offset. The last two may be empty.
+/// Splits a time into hour, minute, second, fractional digits and UTC offset. The last two may be
+/// empty.
 fn split_time(text: &str) -> Option<[&str; 5]> {
     let (hour, rest) = text.split_once(':')?;
     let (minute, rest) = rest.split_at_checked(2)?;
@@ -58,7 +60,7 @@ fn split_time(text: &str) -> Option<[&str; 5]> {
     is_good.then_some([hour, minute, second, fraction, offset])
 }
 
-/// Whether these ten bytes are a day that exists, as `2020-01-02`.
+/// Whether these ten bytes are a valid date in the form `2020-01-02`.
 fn is_date(text: &str) -> bool {
     let is_in_place = |(byte, shape): (u8, &u8)| {
         if *shape == b'-' { byte == b'-' } else { byte.is_ascii_digit() }
@@ -77,6 +79,7 @@ fn number(text: &str) -> Option<u32> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
+/// Formats a time since the Unix epoch as RFC 3339.
 pub(in crate::api) fn moment(since_1970: Duration) -> String {
     let nanoseconds = i128::try_from(since_1970.as_nanos()).unwrap_or(i128::MAX);
     utc::rfc3339(nanoseconds).unwrap_or_default()

@@ -1,7 +1,8 @@
-//! Maps node errors to HTTP responses.
+//! `ApiError`, which classifies a failure by how it is reported to the client, and the conversions
+//! from the node's errors.
 //!
-//! rqlite clients check the status, the top-level `error` and the `error` of each result. This file
-//! never produces the last kind, because an SQL error is an ordinary outcome.
+//! rqlite clients check the HTTP status, the top-level `error` and the `error` of each result. This
+//! module never produces the last kind, because an SQL error is an ordinary outcome of a statement.
 
 use super::reply::{NOT_DONE, status_of};
 use crate::db::running;
@@ -24,7 +25,7 @@ pub(in crate::api) enum ApiError {
     NotDone(String),
     /// Like `NotDone`, plus a header with the code.
     NotDoneBecause(ErrorCode, String),
-    /// The work can never fit into memory. The status is 413, so that nobody tries again.
+    /// The work can never fit into memory. The status is 413, so that clients do not retry.
     MemoryLimit(String),
     /// Like `NotDone`, but with status 507 for lack of disk space.
     NoSpace(String),
@@ -32,14 +33,15 @@ pub(in crate::api) enum ApiError {
     Text(u16, String),
     /// Status 503 with a plain-text message and `Retry-After`.
     Busy(String),
-    /// Status 409 for a moment before this oldest state.
+    /// Status 409, for a point in time before the oldest available state, which is the `Point`.
     TooOld(Point, String),
 }
 
 const STOPPING: &str = "node is stopping";
 
 impl ApiError {
-    /// The status and the message of a read that has begun. `fails` is the parameter `fail`.
+    /// Returns the status and the message for an error that occurs after a read has begun. `fails`
+    /// is the query parameter `fail`, which requests an error status instead of 200.
     pub(super) fn of_running_read(self, fails: bool) -> (u16, String) {
         match self {
             Self::InResults(error) | Self::Unknown(error) => {
@@ -55,7 +57,7 @@ impl ApiError {
         }
     }
 
-    /// A request that has done nothing, with the code of its error if it has one.
+    /// Builds the error for a request that was not executed, with its error code if it has one.
     fn not_done(code: Option<ErrorCode>, why: String) -> Self {
         match code {
             Some(ErrorCode::MemoryLimit) => Self::MemoryLimit(why),
@@ -83,7 +85,8 @@ impl From<MemoryShortage> for ApiError {
 
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
-        // A kill ends each kind of wait with the error of that wait.
+        // A kill interrupts any kind of wait with that wait's own error, so report the kill
+        // instead.
         let error = running::refusal().map_or(error, ReadError::Unavailable);
         let code = error.code();
         match error {

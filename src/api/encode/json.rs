@@ -123,7 +123,7 @@ pub(in crate::api) fn push_byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     push_array(out, bytes, |out, byte| push_unsigned(out, u64::from(*byte)));
 }
 
-/// Appends `[...]`, each item by `push`.
+/// Appends a JSON array, calling `push` for each item.
 pub(in crate::api) fn push_array<T>(
     out: &mut Vec<u8>,
     items: impl IntoIterator<Item = T>,
@@ -166,7 +166,7 @@ enum IndentState {
 }
 
 impl Indenter {
-    /// Appends the next piece, indented.
+    /// Indents the next chunk of the stream, and appends it to `out`.
     pub(in crate::api) fn feed(&mut self, compact: &[u8], out: &mut Vec<u8>) {
         for &byte in compact {
             self.state = self.next(byte, out);
@@ -203,7 +203,7 @@ fn new_line(out: &mut Vec<u8>, depth: usize) {
     out.resize(out.len() + 4 * depth, b' ');
 }
 
-/// Leaves out the fields of an object that are null.
+/// Removes the fields of an object whose value is null.
 pub(in crate::api) fn without_nulls(mut object: Value) -> Value {
     object.as_object_mut().into_iter().for_each(|all| all.retain(|_, value| !value.is_null()));
     object

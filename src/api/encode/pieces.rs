@@ -1,17 +1,19 @@
-//! Encodes a large value as JSON in pieces, so that only one piece of it is in memory twice.
+//! Encodes a large text or blob as JSON one chunk at a time, so that the encoded form of the whole
+//! value is never in memory.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::json::{push_array, push_escaped, push_unsigned};
 
-/// Bytes of a value in one piece. Base64 needs a multiple of three.
+/// The number of input bytes in one chunk. It is a multiple of three, so that base64 adds no
+/// padding between chunks.
 pub(in crate::api) const BYTES: usize = 12 << 10;
 
-/// Called between pieces. It may send and empty the buffer.
+/// A callback that runs between chunks, and may send and empty the output buffer.
 pub(in crate::api) type Spill<'s> = &'s mut dyn FnMut(&mut Vec<u8>);
 
-/// Appends `"text"`, with U+FFFD for what is not UTF-8.
+/// Appends a JSON string, replacing invalid UTF-8 with U+FFFD.
 pub(in crate::api) fn push_text(out: &mut Vec<u8>, bytes: &[u8], spill: Spill<'_>) {
     out.push(b'"');
     match str::from_utf8(bytes) {

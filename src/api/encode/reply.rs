@@ -1,10 +1,7 @@
 //! Constructors for common responses.
 //!
-//! Text errors match those of Go's HTTP library, because scripts compare them. They end in a
-//! newline and have a `nosniff` header.
-//!
-//! A node without a leader may not know whether its last log entries are committed. It still serves
-//! reads at level none, and adds a header as a warning.
+//! Text errors match those of Go's HTTP library, which rqlite uses, because scripts compare them.
+//! They end in a newline and have a `nosniff` header.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -18,7 +15,7 @@ use crate::util::streams::ReaderWithPermit;
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
 pub(in crate::api) const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// Status of an SQL error, if the request asks for one.
+/// The status for an SQL error, if the request has the parameter `fail`.
 pub(in crate::api) const SQL_FAILED: u16 = 400;
 /// Status of a request that was not executed and can be retried.
 pub(in crate::api) const NOT_DONE: u16 = 503;
@@ -63,7 +60,8 @@ pub(in crate::api) fn busy(sentence: &str) -> Reply {
     text(503, sentence).with("Retry-After", "1")
 }
 
-/// The status of a request that has done nothing. No client retries after that of a kill.
+/// Returns the status for a request that was not executed. A killed request gets 409, so that no
+/// client retries it.
 pub(in crate::api) fn status_of(code: ErrorCode) -> u16 {
     if code == ErrorCode::Killed { 409 } else { NOT_DONE }
 }
@@ -111,7 +109,9 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
     Reply { content, ..reply }
 }
 
-/// Warns of the entries that the response does not reflect.
+/// Adds a header that warns of log entries that the response does not reflect. A node without a
+/// leader may not know whether its last entries are committed, but still serves reads at level
+/// `none`.
 pub(in crate::api) fn with_unapplied(reply: Reply, unapplied: u64) -> Reply {
     if unapplied > 0 { reply.with(HEADER, unapplied.to_string()) } else { reply }
 }

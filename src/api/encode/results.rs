@@ -40,17 +40,20 @@ pub(in crate::api) struct ResultOptions {
     pub(in crate::api) blob_array: bool,
     /// Returns booleans and dates as stored, ignoring the declared type.
     pub(in crate::api) stored: bool,
-    /// Like `stored`, but also keeps blobs apart from text, and reals from integers.
+    /// Like `stored`, but also distinguishes blobs from text, and reals from integers.
     pub(in crate::api) exact: bool,
-    /// Like `exact`, but also keeps infinity apart from text, and text that is not UTF-8.
+    /// Like `exact`, but also distinguishes infinity from text, and preserves text that is not
+    /// UTF-8.
     pub(in crate::api) lossless: bool,
-    /// In a format other than JSON, puts `'` before text that a spreadsheet would run.
+    /// In a format other than JSON, puts `'` before text that a spreadsheet would evaluate as a
+    /// formula.
     pub(in crate::api) no_formulas: bool,
     /// Whether an error comes with its `code` and `cause`.
     pub(in crate::api) codes: bool,
     pub(in crate::api) timings: bool,
     pub(in crate::api) pretty: bool,
-    /// Whether every error shows in the status, or else aborts the connection.
+    /// The parameter `fail`: every error is reported in the HTTP status or, if that has already
+    /// been sent, aborts the connection.
     pub(in crate::api) fails: bool,
     /// A format other than JSON, for the rows of a query.
     pub(in crate::api) text: Option<TextFormat>,
@@ -74,7 +77,8 @@ impl ResultOptions {
         }
     }
 
-    /// Gives a response that reports an error its status, if the request asks for that.
+    /// Sets an error status on a response that reports an error, if the request has the parameter
+    /// `fail`.
     pub(in crate::api) fn failed(self, reply: Reply) -> Reply {
         if !self.fails || reply.status != 200 {
             return reply;
@@ -82,14 +86,14 @@ impl ResultOptions {
         Reply { status: if reply.is_of_unknown_outcome() { 500 } else { SQL_FAILED }, ..reply }
     }
 
-    /// Adds the content type, unless it is the route's own.
+    /// Adds the content type if the output format is not JSON, which is the route's default.
     pub(in crate::api) fn labelled(self, mut reply: Reply) -> Reply {
         reply.headers.extend(self.text.map(|text| ("Content-Type", text.content_type().into())));
         reply
     }
 }
 
-/// What a response has beside its outcomes.
+/// The top-level fields of a response, in addition to its results.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::api) struct ResponseEnvelope<'e> {
     /// A failure of the whole request.
@@ -120,7 +124,8 @@ pub(in crate::api) fn encode(
     encode_with_texts(outcomes, &StoredTexts::new(), envelope, form)
 }
 
-/// Like `encode`. If there are `texts`, there must be only one outcome.
+/// Like `encode`, with the raw bytes of some text values in `texts`. If `texts` is not empty, there
+/// must be only one outcome.
 pub(in crate::api) fn encode_with_texts(
     outcomes: &[Outcome],
     texts: &StoredTexts,
@@ -184,7 +189,8 @@ fn push_buffered(
     push_outcome(out, Some(table), outcome, code, form);
 }
 
-/// Completes a statement's open result object. `table` has encoded the rows in it.
+/// Completes a statement's open result object. `table` is the encoder that has written the
+/// statement's rows, if there were any.
 pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
     table: Option<ResultSetEncoder>,
@@ -260,10 +266,10 @@ impl Row for BufferedRow<'_> {
     }
 }
 
-/// A row in memory that knows the stored bytes of some texts.
+/// A row in memory, together with the raw bytes of some of its text values.
 pub(in crate::api) struct RowWithTexts<'r> {
     pub(in crate::api) row: &'r [Value],
-    /// The index of its first value in the result.
+    /// The index of the row's first value within the whole result.
     pub(in crate::api) first: usize,
     pub(in crate::api) texts: &'r StoredTexts,
 }
@@ -278,7 +284,8 @@ impl Row for RowWithTexts<'_> {
     }
 }
 
-/// A connection, or memory. The methods are those of [`Outlet`].
+/// The destination of a streamed response: either a connection or a buffer in memory. The methods
+/// are those of [`Outlet`].
 pub(in crate::api) trait ResponseSink {
     fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
     fn has_begun(&self) -> bool;

@@ -1,11 +1,12 @@
 //! Streams query results while SQLite produces them.
 //!
-//! A short response is buffered, so an error can replace it entirely. A long one is sent in chunks
-//! and takes constant memory. An error then appears as `"error"` in the statement's object, after
-//! the rows already sent. If the remaining statements are lost too, there is also a top-level
+//! A short response is buffered, so an error can replace it entirely. A long response is sent in
+//! chunks and uses constant memory. An error then appears as `"error"` in the statement's object,
+//! after the rows already sent. If the remaining statements are lost too, there is also a top-level
 //! `"error"`. A response that is valid JSON and has neither error is complete.
 //!
-//! With `fail`, an error that is too late for the status aborts the connection.
+//! With the query parameter `fail`, an error that occurs after the HTTP status has been sent aborts
+//! the connection.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::node::{ReadError, Reading};
 /// Bytes buffered per response before sending. A larger buffer is no faster.
 pub(in crate::api) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes indented at a time. Indenting can make them ten times as many.
+/// The number of bytes that are indented at a time, because indenting can expand them tenfold.
 const INDENTED_AT_ONCE: usize = 8 * 1024;
 
 /// Initial buffer size, enough for most responses.
@@ -40,7 +41,8 @@ const CAPACITY: usize = 512;
 pub(in crate::api) struct QueryResponder {
     pub(in crate::api) reading: Reading,
     pub(in crate::api) statements: Arc<Vec<Statement>>,
-    /// `None` if all of the request is listed.
+    /// The registration in the node's list of running work. `None` if the request as a whole is
+    /// already registered.
     pub(in crate::api) work: Option<ListedWork>,
     pub(in crate::api) form: ResultOptions,
     pub(in crate::api) started: Instant,
@@ -89,7 +91,7 @@ impl QueryResponder {
     }
 }
 
-/// Streams the results of a write, like [`QueryResponder::run`].
+/// Streams the results of a write, which are already in memory, like [`QueryResponder::run`].
 pub(in crate::api) fn send_held(
     outlet: &mut Outlet<'_>,
     outcomes: Vec<Outcome>,
@@ -117,10 +119,11 @@ pub(in crate::api) fn send_held(
 struct JsonEncoder<'o> {
     outlet: &'o mut dyn ResponseSink,
     form: ResultOptions,
-    /// Not sent yet.
+    /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
     indenter: Indenter,
-    /// Offset of the current statement in `kept`; `None` once part of it was sent.
+    /// The offset of the current statement's result in `buffer`, or `None` once part of it has been
+    /// sent.
     statement_at: Option<usize>,
     /// The current statement's row encoder, once its columns are known.
     table: Option<ResultSetEncoder>,
@@ -128,9 +131,10 @@ struct JsonEncoder<'o> {
     code: Option<i32>,
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
-    /// Whether the status says that something has failed.
+    /// Whether the HTTP status reports a failure.
     is_marked: bool,
-    /// An error that the status should tell, but that came too late.
+    /// An error that should have been reported in the HTTP status, but occurred after the status
+    /// was sent.
     late: Option<String>,
     counted: OutcomeCounts,
 }
@@ -209,7 +213,7 @@ impl<'o> JsonEncoder<'o> {
         self.finish(envelope)
     }
 
-    /// Sends and empties `part`. Once the client is lost, it only empties it.
+    /// Sends and empties `part`. Once the client is lost, only empties it.
     fn send_part(&mut self, part: &mut Vec<u8>, is_wanted: &dyn Fn() -> bool) {
         if self.form.pretty {
             let mut indented = Vec::new();

@@ -52,7 +52,7 @@ impl ResultSetEncoder {
         self.push_cells(out, row, |out, at, column| push_cell(out, row, at, column));
     }
 
-    /// Like `push_row`, and lets `spill` empty `out` between the cells and inside a large one.
+    /// Like `push_row`, but lets `spill` flush `out` between cells and within a large cell.
     pub(in crate::api) fn push_large_row(
         &mut self,
         out: &mut Vec<u8>,
@@ -159,7 +159,8 @@ enum Rendering {
     Plain,
     /// Like `Plain`, but a real never looks like an integer.
     Exact,
-    /// Like `Exact`, but infinity is a number, and text with U+FFFD is given by its bytes.
+    /// Like `Exact`, but infinity is written as a number, and text that contains U+FFFD is written
+    /// as its raw bytes.
     Lossless,
 }
 
@@ -221,7 +222,8 @@ fn push_large(
 #[inline]
 fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn) {
     let value = row.cell(at);
-    // A stored U+FFFD also goes as bytes. One in a string then tells that the bytes are unknown.
+    // Text with a stored U+FFFD is also sent as bytes. A U+FFFD in a JSON string then always means
+    // that the original bytes are unknown.
     if column.rendering == Rendering::Lossless
         && matches!(&value, Cell::Text(text) if text.contains(char::REPLACEMENT_CHARACTER))
         && let Some(bytes) = row.text_bytes(at)

@@ -1,6 +1,7 @@
-//! Names the results of a read by a digest of their columns and values.
+//! Computes the `ETag` of a query result, as a digest of its columns and values.
 //!
-//! The tag does not depend on the node, its log or the encoding of the response.
+//! The tag does not depend on the node, its log or the encoding of the response, so a client can
+//! compare tags from different nodes.
 
 use sha2::{Digest as _, Sha256};
 
@@ -8,7 +9,7 @@ use crate::api::backups::conditions::WEAK;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row};
 use crate::util::hex;
 
-/// Enough that no two results ever share a tag.
+/// The length of the digest, which makes a collision between two results negligible.
 const TAG_BYTES: usize = 16;
 
 #[derive(Default)]
@@ -18,12 +19,12 @@ pub(in crate::api) struct ResultEtag {
 }
 
 impl ResultEtag {
-    /// The value of `ETag`.
+    /// Returns the value for the `ETag` header.
     pub(in crate::api) fn finish(self) -> String {
         format!("{WEAK}\"{}\"", hex::encode(&self.digest.finalize()[..TAG_BYTES]))
     }
 
-    /// The kind and the length keep `'a', 'bc'` apart from `'ab', 'c'`.
+    /// Hashes one value. Including its kind and length distinguishes `'a', 'bc'` from `'ab', 'c'`.
     fn add(&mut self, kind: u8, bytes: &[u8]) {
         self.digest.update([kind]);
         self.digest.update((bytes.len() as u64).to_le_bytes());
@@ -47,7 +48,7 @@ impl ResultEtag {
     }
 }
 
-/// Adds results to a tag on their way to an encoder.
+/// A `Receiver` that adds the results to a tag while passing them on to an encoder.
 pub(super) struct EtagReceiver<'t>(pub(super) &'t mut ResultEtag, pub(super) &'t mut dyn Receiver);
 
 impl Receiver for EtagReceiver<'_> {

@@ -1,7 +1,7 @@
 //! Streams query results as CSV, TSV or plain lines.
 //!
-//! These have no place for an error. So an error replaces a response that has not begun, and aborts
-//! the connection of one that has.
+//! These formats cannot represent an error. An error therefore replaces the response if nothing has
+//! been sent yet, and otherwise aborts the connection.
 
 use std::io::{self, ErrorKind};
 
@@ -35,7 +35,7 @@ pub(in crate::api) enum TextFormat {
 pub(in crate::api) struct BadFormat;
 
 impl TextFormat {
-    /// `None` is JSON.
+    /// Parses the parameter `format`. Returns `None` for JSON, which is the default.
     pub(in crate::api) fn named(name: Option<&str>) -> Result<Option<Self>, BadFormat> {
         match name {
             None | Some("json") => Ok(None),
@@ -60,7 +60,7 @@ pub(super) struct TextEncoder<'s> {
     sink: &'s mut dyn ResponseSink,
     text: TextFormat,
     form: ResultOptions,
-    /// Not sent yet.
+    /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
     width: usize,
     /// The first error of a statement.
@@ -70,7 +70,8 @@ pub(super) struct TextEncoder<'s> {
     pub(super) counted: OutcomeCounts,
 }
 
-/// Given if a row may be sent in pieces. It tells whether the response is still wanted.
+/// `Some` if a row may be sent in several chunks. The function returns whether the response is
+/// still wanted.
 type SpillCheck<'w> = Option<&'w dyn Fn() -> bool>;
 
 impl<'s> TextEncoder<'s> {
@@ -92,7 +93,7 @@ impl<'s> TextEncoder<'s> {
         }
     }
 
-    /// Returns the last bytes unsent.
+    /// Completes the response, and returns its final bytes for the caller to send.
     pub(super) fn finish(self, ran: Result<(), ReadError>) -> io::Result<Vec<u8>> {
         let (status, error) = match (self.error, ran) {
             _ if self.is_lost => return Err(ErrorKind::ConnectionAborted.into()),
@@ -174,7 +175,7 @@ impl<'s> TextEncoder<'s> {
         }
     }
 
-    /// After an error, `send` ends the read.
+    /// Also true after an error, because `send` then ends the read.
     fn should_send(&self) -> bool {
         self.error.is_some() || self.buffer.len() >= BUFFER_BYTES_MAX
     }

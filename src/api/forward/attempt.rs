@@ -21,13 +21,13 @@ use crate::tls;
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Timeout for sending the request head, and for the leader's `100 Continue`.
 const CONTINUE_MAX: Duration = Duration::from_secs(20);
-/// Stands for no limit.
+/// A timeout that is long enough to mean no limit.
 const UNLIMITED: Duration = Duration::from_secs(u32::MAX as u64);
 /// Responses up to this size are buffered before relaying. That frees the connection early, and a
 /// truncation can still be reported with a status code.
 const SHORT_BYTES_MAX: u64 = 64 * 1024;
 
-/// Why an attempt got no response.
+/// The reason why an attempt got no response.
 pub(super) struct AttemptError {
     pub(super) fate: Fate,
     pub(super) why: String,

@@ -1,16 +1,18 @@
-//! A ureq transport that tracks how much of a request was sent.
+//! A ureq transport for forwarding requests to the leader, which tracks how much of a request was
+//! sent.
 //!
-//! ureq formats and parses the messages, and this file does the socket I/O. It is needed because
-//! retry safety depends on the bytes sent, and because waits must be cancellable. It resolves names
-//! only when connecting, uses no proxy and never retries. It speaks TLS too.
+//! ureq formats and parses the HTTP messages, and this module does the socket I/O and TLS. A custom
+//! transport is needed because a retry is safe only if the request was not fully sent, and because
+//! waits must be cancellable. It resolves names only when connecting, uses no proxy and never
+//! retries.
 //!
 //! The leader may respond before it has read a whole upload (invalid file, disk full). The
 //! connection then stops relaying the upload, still reads the response, and is not reused.
 //!
-//! With TLS the guarantees are the same. Sending starts when the kernel accepts the first
-//! encrypted byte. The leader cannot read a request whose last bytes were not accepted, because a
-//! partial record cannot be decrypted. Records without application data, such as session tickets,
-//! are consumed and not mistaken for a response.
+//! With TLS the guarantees are the same. Sending starts when the kernel accepts the first encrypted
+//! byte. The leader cannot read a request whose last bytes were not accepted, because a partial
+//! record cannot be decrypted. Records without application data, such as session tickets, are
+//! consumed and not mistaken for a response.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -158,7 +160,7 @@ impl Connector for LeaderConnector {
     }
 }
 
-/// Tries the addresses of `host:port`, IPv4 first.
+/// Connects to the first reachable address of `host:port`, trying IPv4 addresses first.
 fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error> {
     let left = || deadline.saturating_duration_since(Instant::now());
     let mut addresses =

@@ -3,7 +3,7 @@
 use crate::http::Method;
 use crate::stats::{self, Stat};
 
-/// The start of a path, and the counters of its requests: received, served, failed and retried.
+/// A path prefix, and the counters for its requests: received, served, failed and retried.
 type PathCounters = (&'static str, Stat, Stat, Option<Stat>, Option<Stat>);
 
 #[rustfmt::skip]
@@ -48,7 +48,7 @@ pub(super) fn broken(error: &ureq::Error) {
 
 fn count(method: &Method, path: &str, choose: impl FnOnce(&PathCounters) -> Option<Stat>) {
     let kind = KINDS.iter().find(|(start, ..)| path.starts_with(start));
-    // HEAD takes no backup.
+    // HEAD is not counted, because it does not take a backup.
     if *method != Method::Head
         && let Some(stat) = kind.and_then(choose)
     {

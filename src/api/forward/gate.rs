@@ -27,15 +27,16 @@ pub struct Gate {
 impl Gate {
     /// Creates a gate. `admits` checks each forwarded request, and `next` handles all others.
     pub fn new(api: Arc<Api>, admits: Admits, next: Arc<dyn Handler>) -> Self {
-        // A quarter of the connections stays for Raft when a follower is flooded with requests.
+        // Reserve a quarter of the connections for Raft, in case a follower forwards a flood of
+        // requests.
         api.forwarded.set_max(memory::shares().node_connections() / 4 * 3);
         Self { api, admits, next }
     }
 }
 
 impl Api {
-    /// Lets the requests end that were forwarded while this node led. A node that still leads does
-    /// not wait, because new ones keep coming.
+    /// Waits up to `wait_max` for the requests that were forwarded while this node was the leader.
+    /// A node that is still the leader does not wait, because new requests keep arriving.
     pub(crate) fn await_forwarded(&self, wait_max: Duration) {
         let began = Instant::now();
         while self.forwarded.usage().0 > 0 && !self.node.is_leader() && began.elapsed() < wait_max {

@@ -111,8 +111,9 @@ pub(super) fn uri(raft_address: &str, path: &str, query: &str) -> String {
     format!("http://{raft_address}{prefix}{path}{separator}{query}")
 }
 
-/// Returns the value to forward, which must be ASCII. A condition is escaped rather than dropped,
-/// because the leader would do the request without it.
+/// Returns a header value as ASCII, or `None` if the header must be dropped. A conditional (`If-*`)
+/// header is escaped instead of dropped, because the leader would otherwise execute the request
+/// unconditionally.
 pub(super) fn in_ascii<'v>(name: &str, value: &'v str) -> Option<Cow<'v, str>> {
     let is_condition = name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("If-"));
     (is_condition || value.is_ascii()).then(|| utf8_percent_encode(value, &AsciiSet::EMPTY).into())

@@ -1,8 +1,9 @@
-//! Forwards requests to the leader and relays its responses.
+//! Forwards requests from a follower to the leader, and relays the leader's responses.
 //!
 //! A request goes to the leader's Raft address under [`PREFIX`] with its own path, query, headers
 //! and body. The response is relayed with that address in `X-RQLITE-SERVED-BY`. There is only one
-//! hop: a receiver that is not the leader rejects the request.
+//! hop: a receiver that is not the leader rejects the request. `Forwarder` also sends the JSON
+//! calls between nodes, under `/node/`.
 //!
 //! * **Invariant:** a request that may have been fully sent is never retried, unless the receiver
 //!   rejected it. The client is informed that the outcome is unknown.
@@ -125,7 +126,7 @@ pub enum Passed {
     Failed {
         /// Whether the request may have been executed.
         fate: Fate,
-        /// Names the node and the error, for use inside a longer message.
+        /// A description of the node and the error, for use inside a longer message.
         why: String,
     },
 }
@@ -145,7 +146,7 @@ impl fmt::Debug for SecretHeader {
     }
 }
 
-/// Another node's answer to a question.
+/// The JSON response to a node-to-node call, or the reason why the call failed.
 pub(crate) type NodeCallResult = Result<Value, NodeCallError>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -154,6 +155,7 @@ pub(crate) enum NodeCallError {
     Connection(String),
     #[error("it answers with status {0}")]
     Status(u16),
+    /// The response could not be parsed.
     #[error("the response is not from a Quorlite node")]
     Foreign,
 }
@@ -220,7 +222,7 @@ impl Forwarder {
         }
     }
 
-    /// Sends `POST /node/<name>` on a connection of its own. `wait` covers the whole exchange.
+    /// Sends `POST /node/<name>` on a new connection. `wait` is the timeout for the whole exchange.
     pub(super) fn ask(
         &self,
         address: &str,
@@ -273,7 +275,7 @@ pub(crate) struct LeaderClient {
 }
 
 impl LeaderClient {
-    /// Looks up the leader. Waits briefly if the leadership is being handed over.
+    /// Looks up the leader. Waits briefly if a leadership transfer is in progress.
     pub(crate) fn find(&self) -> Lookup {
         match self.look() {
             Lookup::Nobody => {
@@ -284,7 +286,7 @@ impl LeaderClient {
         }
     }
 
-    /// Waits briefly if this node was elected but cannot serve yet.
+    /// Looks up the leader once. Waits briefly if this node has been elected but cannot serve yet.
     fn look(&self) -> Lookup {
         let began = Instant::now();
         loop {
@@ -306,7 +308,8 @@ impl LeaderClient {
         }
     }
 
-    /// Builds a check that cancels forwarding if the client leaves or a former leader is silent.
+    /// Builds a check that cancels forwarding if the client disconnects, or if the target has lost
+    /// its leadership and no longer responds.
     pub(crate) fn watch(self: &Arc<Self>, client: Client) -> Watch {
         let remote = Arc::clone(self);
         let lost_since = Mutex::new(None);
@@ -325,7 +328,8 @@ impl LeaderClient {
             if since.get_or_insert_with(Instant::now).elapsed() < LOST_LEADER_MAX {
                 return Ok(());
             }
-            // After a hand-over, it still completes the long reads that it has begun.
+            // After a leadership transfer, the former leader still completes the long reads that it
+            // has begun, so keep waiting while it is alive.
             *since = None;
             let info = forwarder.ask(raft_address, "info", &json!({}), FORMER_LEADER_WAIT, None);
             info.map(drop).map_err(|_| "it lost leadership and has not responded".to_owned())
@@ -336,7 +340,8 @@ impl LeaderClient {
 /// Polling interval while waiting for this node to start serving.
 const READY_POLL_EVERY: Duration = Duration::from_millis(5);
 
-/// How long a former leader may take to show that it is alive: some round trips on a busy link.
+/// The timeout for checking that a former leader is alive, which allows for several round trips on
+/// a busy link.
 const FORMER_LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// How long to wait for a response from a former leader before asking whether it is alive.

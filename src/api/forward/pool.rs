@@ -26,7 +26,8 @@ const LARGE_BYTES: usize = 128 * 1024;
 pub(super) struct PooledAgent {
     pub(super) agent: Agent,
     pub(super) signals: Arc<SendSignals>,
-    /// Made for one transfer, and not kept.
+    /// Whether the connection has large buffers for one database transfer. Such a connection is not
+    /// pooled.
     pub(super) is_large: bool,
 }
 
@@ -50,7 +51,7 @@ impl LeaderPool {
         Self { idle: Mutex::default(), caller }
     }
 
-    /// Makes a connection that is not open yet. A large one is for one transfer.
+    /// Creates a connection that is not open yet. Set `is_large` for a database transfer.
     pub(super) fn link(&self, is_large: bool) -> PooledAgent {
         let buffer_bytes = if is_large { LARGE_BYTES } else { SMALL_BYTES };
         let signals = Arc::new(SendSignals::default());

@@ -3,7 +3,8 @@
 //! A request is retried only if it was certainly not executed. Client data depends on this logic,
 //! so it is kept free of I/O.
 
-/// Attempts without `retries`. The second covers a recent change of leader.
+/// The number of attempts if the request has no `retries` parameter. The second attempt covers a
+/// recent change of leader.
 const ATTEMPTS: u32 = 2;
 /// The outcome of a request that got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -31,10 +31,11 @@ const PRIVATE: &[&str] = &["localhost", "local", "internal", "home.arpa"];
 pub(in crate::api) const REFUSAL_OF_SITE: &str = "a browser has sent this for another web \
     site: -http-allow-origin names the one whose pages may write here";
 
-/// Refused names that are logged. Anybody can make up more.
+/// The limit on refused host names that are logged, because an attacker can invent any number of
+/// them.
 const LOGGED_MAX: usize = 16;
 
-/// No name in DNS is longer (RFC 1035, 2.3.4).
+/// The maximum length of a DNS name (RFC 1035, section 2.3.4).
 const NAME_BYTES_MAX: usize = 255;
 
 /// The allowed host names.
@@ -42,7 +43,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub struct Hosts {
     names: Vec<String>,
     admits_all: bool,
-    /// The refused names that were logged.
+    /// The refused names that have already been logged.
     logged: Arc<Mutex<Vec<String>>>,
 }
 
@@ -74,7 +75,8 @@ impl Hosts {
         refused.is_none()
     }
 
-    /// Returns the name for the log, unless it has been there or too many others have.
+    /// Records a refused name and returns its printable form. Returns `None` if the name has
+    /// already been logged, or if `LOGGED_MAX` names have been.
     fn note_first_refusal(&self, host: &str) -> Option<String> {
         let printable = host.chars().filter(char::is_ascii_graphic).take(NAME_BYTES_MAX);
         let name = printable.collect::<String>().to_ascii_lowercase();

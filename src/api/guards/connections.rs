@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use crate::{http, memory, os};
 
-/// Enough for a few operators and monitoring systems at once.
+/// The number of reserved connections, enough for a few operators and monitoring systems at the
+/// same time.
 const SPARE_CONNECTIONS: usize = 16;
 
 /// How many database requests may be running or waiting.
@@ -25,8 +26,9 @@ pub(crate) struct RequestLimits {
 }
 
 impl RequestLimits {
-    /// Derives the limits from the configured ones, and raises those by the spare connections. With
-    /// `is_total_fixed`, the node can afford no more connections, so they come out of the total.
+    /// Derives the request limits from the listener's configured limits, and raises the listener's
+    /// limits by the spare connections. With `is_total_fixed`, the node cannot afford more
+    /// connections, so the spare ones are subtracted from the total instead.
     pub(crate) fn reserve_spare(listener: &mut http::Limits, is_total_fixed: bool) -> Self {
         let connections = listener.connections_max;
         let mut total = connections;
@@ -55,17 +57,17 @@ pub(in crate::api) struct DatabaseRequests(Arc<Mutex<RequestCounts>>);
 struct RequestCounts {
     limits: Option<RequestLimits>,
     total: usize,
-    /// `None` stands for forwarded requests.
+    /// The count for each client address. The key `None` stands for forwarded requests.
     by_address: BTreeMap<Option<IpAddr>, usize>,
 }
 
-/// Counts as one request until it is dropped.
+/// A guard that counts as one request until it is dropped.
 pub(in crate::api) struct RequestSlot {
     counts: Arc<Mutex<RequestCounts>>,
     address: Option<IpAddr>,
 }
 
-/// A limit is reached.
+/// The error for a request that would exceed a limit.
 #[derive(Debug)]
 pub(in crate::api) struct TooManyRequests;
 
@@ -74,7 +76,8 @@ impl DatabaseRequests {
         os::lock(&self.0).limits = Some(limits);
     }
 
-    /// Admits a request of `client`, or a forwarded one. One that no limit covers gets no slot.
+    /// Admits a request from `client`, which is `None` for a forwarded request. Returns `Ok(None)`
+    /// if no limit applies to the request.
     pub(in crate::api) fn admit(
         &self,
         client: Option<IpAddr>,

@@ -1,4 +1,5 @@
-//! Resource limits for API requests.
+//! Resource limits for API requests: the configured size and time limits (`Limits`), and a
+//! non-blocking semaphore for requests of one kind (`ConcurrencyLimit`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -46,18 +47,20 @@ pub(in crate::api) fn instructions(time: Duration) -> u64 {
     micros.saturating_mul(INSTRUCTIONS_PER_MICROSECOND).max(1)
 }
 
-/// SQLite VM instructions per microsecond of a write's `db_timeout`. Writes are limited by work,
-/// because all nodes must abort a legacy entry at the same point. Current machines run 20 to 100
-/// instructions per microsecond, so the limit is approximate.
+/// SQLite VM instructions per microsecond of a write's `db_timeout`. Writes are limited by work
+/// instead of time, because all nodes must abort a legacy entry (one that contains SQL instead of
+/// pages) at the same point. Current machines run 20 to 100 instructions per microsecond, so the
+/// limit is approximate.
 const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
 
-/// Limits how many requests of one kind run at a time. Nobody waits for a permit.
+/// Limits how many requests of one kind run at a time. A request over the limit is refused instead
+/// of waiting.
 pub(in crate::api) struct ConcurrencyLimit {
     taken: Arc<AtomicUsize>,
     max: AtomicUsize,
 }
 
-/// The permit of one request. It is free again on drop.
+/// The permit for one request, which is released on drop.
 pub(in crate::api) struct ConcurrencyPermit(Arc<AtomicUsize>);
 
 impl ConcurrencyLimit {
@@ -69,7 +72,7 @@ impl ConcurrencyLimit {
         self.max.store(max, Ordering::Relaxed);
     }
 
-    /// How many are taken, and their limit.
+    /// Returns the number of permits in use, and the limit.
     pub(in crate::api) fn usage(&self) -> (usize, usize) {
         (self.taken.load(Ordering::Relaxed), self.max.load(Ordering::Relaxed))
     }

@@ -1,7 +1,10 @@
-//! Estimates the memory of a request before it is parsed, and reports the use of the budget.
+//! Estimates how much memory a request will need before its body is parsed, so that the amount can
+//! be reserved from the node's memory budget. Also reports the use of that budget in `/status` and
+//! `/metrics`.
 //!
-//! A statement of four bytes takes hundreds once it is parsed and answered, so the length of a body
-//! says little.
+//! The length of a body alone is a poor estimate, because a statement of four bytes needs hundreds
+//! once it is parsed and has a result. The estimate therefore scans the body and adds a fixed cost
+//! for each statement, parameter and parameter name.
 
 use std::sync::Arc;
 
@@ -12,34 +15,34 @@ use crate::api::encode::reply;
 use crate::http::Reply;
 use crate::memory::{self, MemoryPool, MemoryShortage};
 
-/// A body is in memory as it came, as statements, and on its way to the log.
+/// A body is in memory three times: as received, as parsed statements, and encoded for the log.
 pub(in crate::api) const BODY_COPIES: u64 = 3;
 
-/// The buffer of a read's response, and the stack that SQLite uses.
+/// The cost of a read: its response buffer, and the stack that SQLite uses.
 pub(in crate::api) const READ_BYTES: u64 = 128 << 10;
 
-/// The buffers of the connection to the leader.
+/// The cost of forwarding a request: the buffers of the connection to the leader.
 pub(in crate::api) const FORWARD_BYTES: u64 = 32 << 10;
 
-/// The buffers of a load, or of work on an archived state.
+/// The cost of the buffers for a load, or for work on a historical state.
 pub(in crate::api) const FILE_BYTES: u64 = 512 << 10;
 
-/// A statement, its outcome and its part of the response.
+/// The cost of one statement, its outcome and its part of the response.
 const STATEMENT_BYTES: u64 = 224;
 
-/// The list of a statement's parameters begins with room for four.
+/// The cost of a statement's parameter list, whose initial capacity is four.
 const LIST_BYTES: u64 = 96;
 
-/// A parameter, and what malloc adds to its text.
+/// The cost of one parameter, including malloc's overhead for its text.
 const PARAMETER_BYTES: u64 = 48;
 
-/// A name is in a map and then in a list.
+/// The cost of a parameter name, which is stored first in a map and then in a list.
 const NAME_BYTES: u64 = 192;
 
-/// The position of each statement in a text that holds several.
+/// The cost of recording the position of one statement in a text that contains several.
 const PIECE_BYTES: u64 = 16;
 
-/// JSON takes up to six bytes for one.
+/// The extra bytes for an escaped character, since JSON needs up to six bytes to encode one.
 const ESCAPE_BYTES: u64 = 5;
 
 /// Creates the pool for bodies and statements.
@@ -50,7 +53,7 @@ pub(in crate::api) fn pool(limits: &Limits) -> Arc<MemoryPool> {
     )
 }
 
-/// The section `memory` of `/status`.
+/// Builds the `memory` section of `/status`.
 pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Value {
     let shares = memory::shares();
     let mut status = json!({
@@ -75,7 +78,7 @@ pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Valu
     status
 }
 
-/// The gauges and then the counters for `/metrics`: key, help and value.
+/// Returns the gauges and then the counters for `/metrics`, each as key, help text and value.
 pub(in crate::api) fn metrics(
     requests: &MemoryPool,
 ) -> [Vec<(&'static str, &'static str, u64)>; 2] {
@@ -95,7 +98,7 @@ pub(in crate::api) fn metrics(
     [gauges, counters]
 }
 
-/// The response to a request that got no memory, and has done nothing.
+/// Builds the response to a request that could not reserve memory, and so was not executed.
 pub(in crate::api) fn refusal(short: MemoryShortage) -> Reply {
     let reply = match short {
         MemoryShortage::ExceedsLimit => reply::text(413, short.message()),
@@ -104,7 +107,8 @@ pub(in crate::api) fn refusal(short: MemoryShortage) -> Reply {
     reply.with_code(short.code())
 }
 
-/// The bytes that a JSON body takes. Invalid JSON takes less, because parsing stops at the error.
+/// Estimates the memory that a JSON body needs. Invalid JSON needs less, because parsing stops at
+/// the error.
 pub(in crate::api) fn of_json(body: &[u8]) -> u64 {
     let (mut bytes, mut depth, mut is_blob) = (STATEMENT_BYTES, 0_u32, false);
     let mut rest = body;
@@ -127,18 +131,21 @@ pub(in crate::api) fn of_json(body: &[u8]) -> u64 {
     bytes + of_bytes(body)
 }
 
-/// The bytes that a body of plain SQL takes. It is turned into JSON for the log.
+/// Estimates the memory that a body of plain SQL needs, including its conversion to JSON for the
+/// log.
 pub(in crate::api) fn of_text(body: &[u8]) -> u64 {
     let is_escaped = |byte: &&u8| matches!(byte, 0..=0x1f | b'"' | b'\\' | b'<' | b'>' | b'&');
     let escapes = body.iter().filter(is_escaped).count() as u64;
     STATEMENT_BYTES + of_bytes(body) + escapes * ESCAPE_BYTES * (BODY_COPIES - 1)
 }
 
+/// Estimates the cost that is independent of the format: the copies of the body, and a statement
+/// position for each semicolon.
 fn of_bytes(body: &[u8]) -> u64 {
     body.len() as u64 * BODY_COPIES + memchr::memchr_iter(b';', body).count() as u64 * PIECE_BYTES
 }
 
-/// Skips to the end of a string whose first quote has been read.
+/// Returns the input after the end of a JSON string whose opening quote has already been read.
 fn behind_string(mut rest: &[u8]) -> &[u8] {
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
         if rest[at] == b'"' {

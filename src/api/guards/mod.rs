@@ -1,4 +1,6 @@
-//! Refuses or delays a request before its route runs.
+//! Checks that refuse or delay an HTTP request before its handler runs: attacks through a browser
+//! (`browsers`), limits on concurrency, size and time (`connections`, `limits`), the memory budget
+//! (`memory`), and requests that a browser has resent (`once`).
 
 pub(super) mod browsers;
 pub(super) mod connections;

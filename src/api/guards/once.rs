@@ -1,7 +1,9 @@
-//! Refuses the repeat of a request that has `X-QUORLITE-ONCE`.
+//! Refuses a request whose `X-QUORLITE-ONCE` header has been seen before, so that a write does not
+//! run twice.
 //!
-//! If a reused connection breaks before the response, a browser silently sends the request again,
-//! even a POST. A page cannot forbid that, so the console gives each write a random value.
+//! If a reused connection breaks before the response arrives, a browser silently resends the
+//! request, even a POST. A page cannot prevent that, so the web console sends a random value in
+//! this header with each write.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -12,17 +14,17 @@ use crate::api::encode::reply;
 use crate::http::{Reply, Request};
 use crate::os;
 
-/// Limit on remembered requests. Far fewer arrive between a request and its repeat.
+/// The number of values remembered. Far fewer requests arrive between a request and its repeat.
 const REMEMBERED_MAX: usize = 1024;
 
 const REPEATED: &str = "the response to this request was lost, and the node does not run it twice";
 
-/// The hashes of the recent values, the newest first.
+/// The hashes of the most recent header values, newest first.
 #[derive(Default)]
 pub(in crate::api) struct RepeatGuard(Mutex<VecDeque<[u8; 32]>>);
 
 impl RepeatGuard {
-    /// Remembers the request. Fails if it has come before.
+    /// Records the request's header value. Fails if the same value has been seen before.
     pub(in crate::api) fn check(&self, request: &Request<'_>) -> Result<(), Reply> {
         let Some(value) = request.header("X-QUORLITE-ONCE") else { return Ok(()) };
         let hash = Sha256::digest(value).into();

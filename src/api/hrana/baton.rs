@@ -1,9 +1,13 @@
-//! The baton: the token that names a session between two requests.
+//! The baton: the token that identifies a Hrana session between two HTTP requests. Each response
+//! has a new baton, which the client sends with its next request.
 //!
-//! It holds the session's context, so a session without other state works on any leader at any
-//! time. For other sessions it also holds the secret key to the leader's table. A checksum ties it
-//! to its cluster and its user. The checksum is no signature: the context grants nothing that SQL
-//! could not set, and every request is authenticated by itself.
+//! The baton contains the session's context, such as its pragmas, so a session without other state
+//! can continue on any leader at any time. For a session with more state, such as an open
+//! transaction, the baton also contains the secret key of the session in the leader's table.
+//!
+//! A checksum ties the baton to its cluster and its user. The checksum is not a signature, and need
+//! not be one: the context grants nothing that SQL could not set, and every request is
+//! authenticated separately.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Mutex;
@@ -21,39 +25,40 @@ use crate::os;
 
 const CHECKSUM_BYTES: usize = 12;
 
-/// A baton with all pragmas is shorter.
+/// The length limit for a baton. Even a baton with all pragmas set is shorter.
 const BYTES_MAX: usize = 4 << 10;
 
-/// The batons that are known as used. Each takes 50 bytes.
+/// The number of used batons that are remembered, at 50 bytes each.
 const USED_MAX: usize = 4 << 10;
 
-/// After this time, a client that has missed a response can go on with the baton that it has.
+/// How long a used baton is refused. Afterwards, a client that has missed a response can continue
+/// with its old baton.
 const USED_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::api) struct Baton {
-    /// Makes each baton different.
+    /// A random value that makes each baton unique.
     pub(super) nonce: u64,
     pub(super) context: SessionContext,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) kept: Option<SessionRef>,
 }
 
-/// The part of a session that only one leader has.
+/// A reference to session state that exists only on the leader that issued the baton.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SessionRef {
     pub(super) key: SessionKey,
     pub(super) is_in_transaction: bool,
     pub(super) has_temporary: bool,
-    /// Whether its transaction has only read, or is lost.
+    /// Whether the session's transaction has only read, or has been lost.
     #[serde(default)]
     pub(super) has_no_writes: bool,
-    /// The node's term and applied entry when it gave the baton. Older releases leave it out.
+    /// The node's term and last applied entry when it issued the baton. Older releases omit this.
     pub(super) given_at: Option<(u64, u64)>,
 }
 
 impl Baton {
-    /// `owner` names the cluster and the user.
+    /// `owner` identifies the cluster and the user.
     pub(in crate::api) fn encode(&self, owner: &str) -> String {
         seal(self, owner)
     }
@@ -87,7 +92,7 @@ fn checksum(json: &[u8], owner: &str) -> [u8; CHECKSUM_BYTES] {
     *digest.first_chunk().expect("a digest is longer")
 }
 
-/// The nonces of the batons that were used last.
+/// The nonces of the most recently used batons, for refusing their reuse.
 #[derive(Default)]
 pub(in crate::api) struct UsedBatons(Mutex<Nonces>);
 
@@ -98,7 +103,7 @@ struct Nonces {
 }
 
 impl UsedBatons {
-    /// Returns false if the baton is in use or was used.
+    /// Records a baton as used. Returns false if it is already in use or has been used.
     pub(super) fn mark_used(&self, nonce: u64) -> bool {
         let Nonces { all, in_order } = &mut *os::lock(&self.0);
         let is_old = |(_, at): &(u64, Instant)| os::since(*at) >= USED_FOR;
@@ -112,7 +117,7 @@ impl UsedBatons {
         is_new
     }
 
-    /// Makes a baton usable again, because its request has failed and brought no new one.
+    /// Makes a baton usable again, because its request has failed without returning a new baton.
     pub(super) fn mark_unused(&self, nonce: u64) {
         os::lock(&self.0).all.remove(&nonce);
     }

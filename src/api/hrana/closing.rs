@@ -1,8 +1,13 @@
-//! Reports what a request would lose unnoticed, because it also closes its session.
+//! Turns the silent loss of session state into an error, for a Hrana request that also closes its
+//! session.
 //!
-//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as
-//! if the state were there: a rename breaks foreign keys, a table is dropped whose copy is gone, or
-//! the second half of a transaction commits without the first.
+//! libSQL's clients close the session after a single statement. The application then continues in a
+//! new session as if the state were still there. For example, a rename breaks foreign keys, a table
+//! is dropped although its temporary copy is gone, or the second half of a transaction commits
+//! without the first.
+//!
+//! Therefore, a statement (step) that only sets up state that the close would discard is refused
+//! before it runs, and a write that the close rolls back is reported as failed.
 
 use crate::db::class::{self, StatementClass};
 use crate::db::connection::has_recursive_triggers;
@@ -16,7 +21,7 @@ const ROLLED_BACK: &str = "the client closes its session with this request, insi
 const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
                               need it";
 
-/// What a rollback takes from a step that has succeeded.
+/// What a successful step loses if its transaction is rolled back.
 #[derive(Clone, Copy)]
 pub(super) enum RollbackLoss {
     Nothing,
@@ -41,8 +46,9 @@ impl RollbackLoss {
     }
 }
 
-/// Takes back the success of what the close rolls back. `results` and `losses` have an element for
-/// each step of the request. The open transaction has the session's last `uncommitted` steps.
+/// Changes the results of the steps that the close rolls back from success to failure. `results`
+/// and `losses` have one element for each step of the request. The open transaction consists of the
+/// session's last `uncommitted` steps.
 pub(super) fn fail_rolled_back<'d>(
     results: impl Iterator<Item = &'d mut SessionStepResult>,
     losses: &[RollbackLoss],
@@ -52,7 +58,8 @@ pub(super) fn fail_rolled_back<'d>(
     for (done, loss) in results.zip(losses).skip(losses.len().saturating_sub(uncommitted)) {
         let misleads = match loss {
             RollbackLoss::Nothing => false,
-            // Its client believes that the transaction goes on.
+            // If the transaction began in an earlier request, the client believes that it
+            // continues.
             RollbackLoss::Savepoint => has_begun_earlier,
             RollbackLoss::Write => true,
         };
@@ -62,7 +69,8 @@ pub(super) fn fail_rolled_back<'d>(
     }
 }
 
-/// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
+/// Makes the steps of a closing request fail if they only set up state that the close would
+/// discard. `is_alone` means that the body has only one request other than the close.
 pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
     if !steps.iter().all(|step| only_prepares(step)) {
         return;
@@ -96,7 +104,8 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
     }
 }
 
-/// The last `PRAGMA foreign_keys` of a request, if it is ON, or is lost before a statement uses it.
+/// Returns the value of the last `PRAGMA foreign_keys` in a request, if that value is ON, or if it
+/// is OFF and the session closes before any statement uses it. Otherwise returns `None`.
 pub(super) fn lost_foreign_keys(steps: &[&mut SessionStep], closes: bool) -> Option<bool> {
     let is_on = steps.iter().rev().find_map(|step| match step.class() {
         StatementClass::ForeignKeys(is_on) => Some(is_on),

@@ -1,7 +1,10 @@
-//! Decides whether a request may have committed its transaction, now or in an earlier attempt.
+//! Decides whether a Hrana request may have committed its transaction, now or in an earlier
+//! attempt.
 //!
-//! A driver or a proxy repeats a request whose answer is lost. The session is gone by then, just as
-//! after a rollback. To call that transaction lost would make its application run it twice.
+//! A driver or a proxy repeats a request whose response was lost, with the same baton (session
+//! token). If the first attempt committed, the session is gone by then, just as it would be after a
+//! rollback. Reporting that transaction as lost would make the application run it twice, so the
+//! leader first searches its log for a commit with that baton.
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ pub(super) const IN_DOUBT: &str =
 
 const COMMITTED: &str = "an earlier request with this baton has committed, and its answer is lost";
 
-/// Whether the requests would commit writes of the baton's transaction.
+/// Whether the requests would commit writes in the transaction that the baton refers to.
 pub(super) fn commit_writes(baton: &Baton, requests: &[HranaRequest]) -> bool {
     let Some(kept) = baton.kept.as_ref().filter(|kept| kept.is_in_transaction) else {
         return false;
@@ -30,7 +33,8 @@ pub(super) fn commit_writes(baton: &Baton, requests: &[HranaRequest]) -> bool {
     texts(requests).any(commits) && !(kept.has_no_writes && only_end())
 }
 
-/// Fails unless the log shows that the baton of a missing session has committed nothing.
+/// For a baton whose session no longer exists: fails with an unknown outcome, unless the log shows
+/// that the session committed nothing with this baton.
 pub(super) fn check_uncommitted(
     node: &Handle,
     baton: &Baton,
@@ -46,7 +50,7 @@ pub(super) fn check_uncommitted(
     Err(SessionError::Write(ProposeError::OutcomeUnknown(why.to_owned())))
 }
 
-/// The SQL of all statements and scripts.
+/// Iterates over the SQL of all statements and scripts in the requests.
 pub(super) fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSource> {
     requests.iter().flat_map(|request| match request {
         HranaRequest::Execute(statement) => vec![&statement.sql],
@@ -56,14 +60,16 @@ pub(super) fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSourc
     })
 }
 
-/// `Blank` stands for stored SQL, and for a text that is not one statement.
+/// Classifies SQL. Returns `Blank` for stored SQL, and for a text that is not exactly one
+/// statement.
 pub(super) fn class_of(sql: &SqlSource) -> StatementClass {
     let SqlSource::Text(text) = sql else { return StatementClass::Blank };
     if let StepAction::Run(class) = StepAction::of(text) { class } else { StatementClass::Blank }
 }
 
-/// Whether these requests could commit something if a transaction is open before them. Any failed
-/// statement may end it, so only a SELECT may follow the first.
+/// Whether these requests could commit something if they begin inside a transaction. Any failed
+/// statement may end the transaction, after which a write would commit by itself, so every
+/// statement after the first counts unless it is a SELECT.
 pub(super) fn may_commit(requests: &[HranaRequest]) -> bool {
     let mut classes = texts(requests).map(class_of);
     classes.next().is_some_and(|first| first == StatementClass::Blank || first.commits())

@@ -1,7 +1,9 @@
-//! Sends the answer of a cursor, with one line for each entry.
+//! Streams the response of a Hrana cursor, which is a batch whose results are sent as one JSON line
+//! per event: the start of a statement (step), a row, or the end of a step.
 //!
-//! A single query outside a transaction runs while its rows are sent. All other steps have run
-//! before. Clients differ on the optional last line, so there is none.
+//! A single query outside a transaction runs while its rows are being sent. In every other case,
+//! all steps have already run. The protocol's optional last line is omitted, because clients
+//! disagree about it.
 
 use std::io::{self, ErrorKind, Write as _};
 
@@ -46,7 +48,8 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
     reply.with("Content-Type", reply::PLAIN)
 }
 
-/// The client has its next baton, so even a failure of the node is one of the step.
+/// Converts a failure of the node into an error of the step. It cannot fail the whole request,
+/// because the client has already been sent its next baton (session token).
 fn step_error(failure: ApiError) -> StepError {
     use ApiError as F;
     match failure {
@@ -65,10 +68,10 @@ fn step_error(failure: ApiError) -> StepError {
 
 struct CursorEncoder<'o> {
     outlet: &'o mut dyn ResponseSink,
-    /// Not sent yet.
+    /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
     step: usize,
-    /// The number of the step's columns, once it has begun.
+    /// The number of columns of the current step, once its `step_begin` line has been written.
     columns: Option<usize>,
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
@@ -161,7 +164,8 @@ impl Receiver for CursorEncoder<'_> {
         !self.is_lost
     }
 
-    /// A session returns the result of its step, for [`Self::end_step`].
+    /// Ignores the outcome, because the session returns the step's result separately, for
+    /// [`Self::end_step`].
     fn end(&mut self, _: Outcome<()>) -> bool {
         self.is_full()
     }
@@ -196,7 +200,8 @@ fn push_row(out: &mut Vec<u8>, row: &dyn Row, columns: Option<usize>, spill: Spi
     spill(out);
 }
 
-/// Turso's Python driver also ends a line at these characters, which only strings can hold.
+/// Escapes the Unicode line separators, because Turso's Python driver also splits lines at them.
+/// They can occur only inside JSON strings.
 fn escape_line_breaks(out: &mut Vec<u8>) {
     if !out.is_ascii() {
         let text = String::from_utf8_lossy(out).replace('\u{85}', "\\u0085");

@@ -1,4 +1,7 @@
-//! Writes response bodies. Each function may send a part of its buffer through `spill`.
+//! Encodes the JSON response bodies of Hrana (libSQL's protocol).
+//!
+//! The functions append to a buffer, and call `spill` between values so that the caller can send
+//! and empty that buffer.
 
 use std::io::Write as _;
 
@@ -31,7 +34,7 @@ pub(super) fn pipeline(
     out.push(b'}');
 }
 
-/// Writes the body of a route of version 1.
+/// Writes the response body of a version 1 route, which has a single result.
 pub(super) fn alone(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
     out.extend(br#"{"result":"#);
     match response {
@@ -42,7 +45,8 @@ pub(super) fn alone(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_
     out.push(b'}');
 }
 
-/// Writes the body of a request that has failed as a whole. Clients differ in the field they read.
+/// Returns the body for a request that has failed as a whole. The text is in both `message` and
+/// `error`, because clients differ in which field they read.
 pub(super) fn refusal(failure: &StepError) -> Vec<u8> {
     let mut out = Vec::new();
     push_failure(&mut out, failure);
@@ -129,7 +133,7 @@ fn push_output(out: &mut Vec<u8>, ran: &StepOutput, spill: Spill<'_>) {
     }
     out.push(b',');
     push_counts(out, ran);
-    // SQLite does not count the rows that it looks at, so these are the rows that it returned.
+    // SQLite does not count the rows that it examines, so report the rows that it returned.
     out.extend(br#","rows_read":"#);
     push_unsigned(out, rows_of(&ran.rows).len() as u64);
     out.extend(br#","rows_written":"#);
@@ -202,7 +206,7 @@ pub(super) fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) 
             out.extend(br#"{"type":"text","value":"#);
             pieces::push_text(out, text.as_bytes(), spill);
         }
-        // Go's client takes a padded blob for NULL.
+        // No base64 padding, because the Go client reads a padded blob as NULL.
         Cell::Blob(bytes) => {
             out.extend(br#"{"type":"blob","base64":""#);
             for piece in bytes.chunks(pieces::BYTES) {
@@ -229,7 +233,7 @@ pub(super) fn push_failure(out: &mut Vec<u8>, failure: &StepError) {
     out.push(b'}');
 }
 
-/// An integer is a string, because JavaScript's numbers have only 53 bits.
+/// Writes an integer as a JSON string, because JavaScript's numbers have only 53 bits of precision.
 fn push_decimal(out: &mut Vec<u8>, integer: i64) {
     out.push(b'"');
     push_integer(out, integer);

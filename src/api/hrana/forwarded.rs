@@ -1,8 +1,10 @@
-//! Ends the transactions that a stopping node has forwarded.
+//! Rolls back the open Hrana transactions that a follower has forwarded, when that follower shuts
+//! down.
 //!
-//! Their clients cannot send COMMIT through it any more, and other writes would wait for the idle
-//! limit. So each forwarded request carries a random mark of the process. The leader keeps the mark
-//! of a session's last request, and rolls back by mark.
+//! Their clients can no longer send COMMIT through this follower, so other writes would have to
+//! wait until the leader's idle timeout. Each forwarded request therefore carries a random id of
+//! the forwarding process. The leader records the id of each session's last request, and on
+//! `/node/rollback` rolls back all sessions with that id.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -18,18 +20,21 @@ use crate::os;
 
 const MARK_HEADER: &str = "X-QUORLITE-FORWARDER";
 
-/// The time that a client has to go on through another node. Other writes may wait meanwhile.
+/// The time that a client gets to continue its transaction through another node. Other writes may
+/// be blocked meanwhile.
 const MOVE_WAIT: Duration = Duration::from_millis(150);
 
-/// How soon a transaction ends whose request was still running.
+/// The polling interval, which bounds the delay in rolling back a transaction whose request was
+/// still running.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// By then the default idle limit has ended a transaction that is in the way.
+/// The timeout for `/node/rollback`. By then, the default idle timeout has ended any transaction
+/// that blocks others.
 const ASK_MAX: Duration = Duration::from_secs(5);
 
 pub(in crate::api) struct ForwardedSessions {
     mark: u64,
-    /// Whether a request has ended since the leader was last told to roll back.
+    /// Whether a forwarded request has finished since the leader was last told to roll back.
     may_be_open: AtomicBool,
 }
 
@@ -39,7 +44,7 @@ impl ForwardedSessions {
     }
 }
 
-/// Forwards a request of a session, unless this node leads.
+/// Forwards a session's request, unless this node is the leader. `Err` holds the final response.
 pub(super) fn forward(call: &mut RouteCall<'_, '_>, body: &[u8]) -> Result<(), Reply> {
     let ForwardedSessions { mark, may_be_open } = &call.api.forwarded_sessions;
     call.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(MARK_HEADER));
@@ -53,8 +58,9 @@ pub(super) fn mark_of(request: &Request<'_>) -> Option<u64> {
 }
 
 impl Api {
-    /// Ends the forwarded transactions while `close` waits for the last requests of the clients. A
-    /// download can make that long.
+    /// Runs `close`, which waits for the clients' last requests, and meanwhile rolls back the
+    /// forwarded transactions. The two run concurrently because a download can make `close` take a
+    /// long time.
     pub(crate) fn end_transactions_during(&self, close: impl FnOnce() + Send) {
         let ForwardedSessions { mark, may_be_open } = &self.forwarded_sessions;
         let question = json!({ "forwarder": *mark });
@@ -80,7 +86,7 @@ impl Api {
         });
     }
 
-    /// Answers `/node/rollback`.
+    /// Handles `/node/rollback` on the leader.
     pub(crate) fn roll_back_forwarded(&self, question: &Value) -> Value {
         let ended = question["forwarder"].as_u64().map_or(0, |mark| self.node.end_forwarded(mark));
         json!({ "ended": ended })

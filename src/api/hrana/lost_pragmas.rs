@@ -1,18 +1,22 @@
-//! Remembers who has lost a `PRAGMA foreign_keys=OFF` with its session.
+//! Remembers the Hrana clients whose `PRAGMA foreign_keys=OFF` was lost because their session
+//! closed.
 //!
-//! Such a pragma cannot be refused, because each tool sends it before it rebuilds a table. Nor can
-//! it hold for later sessions, which may be those of another program. They keep enforcing foreign
-//! keys, but a cascade might then delete rows that the tool means to keep. For a short time, a
-//! statement with such an action therefore fails.
+//! libSQL's clients may close their session after every statement. Such a pragma cannot be refused,
+//! because every migration tool sends it before it rebuilds a table. Nor can it apply to later
+//! sessions, which may belong to another program. Those sessions keep enforcing foreign keys, but a
+//! cascade might then delete rows that the tool intends to keep. For a short time, a statement from
+//! the same kind of client therefore fails if it has such a foreign key action.
 //!
-//! Two kinds of statement run without foreign keys instead, with a warning: those of a script, and
-//! a DELETE without WHERE. This is a guess, and it is wrong if another program of the same kind has
-//! sent them. It stays because released programs rely on it, and no fact can replace it:
+//! Two kinds of statement run without foreign keys instead, with a warning: those in a script, and
+//! a DELETE without WHERE. This is a guess, which is wrong if another program of the same kind has
+//! sent them. It remains because released programs rely on it, and no reliable information is
+//! available to replace it:
 //!
-//! * Python's `libsql` discards every error of `executescript()`, so a refusal runs half a script.
+//! * Python's `libsql` discards every error of `executescript()`, so a refusal would leave a script
+//!   half executed.
 //! * A refusal stops drizzle-seed, which empties all tables. A cascade would lose the child rows of
-//!   a tool that empties a table to fill it again.
-//! * JavaScript's client alternates between sockets, so the socket does not identify a program.
+//!   a tool that empties a table in order to fill it again.
+//! * The JavaScript client alternates between sockets, so the socket does not identify a program.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -20,17 +24,18 @@ use std::time::{Duration, Instant};
 
 use crate::os;
 
-/// A script sends its statements at once. One that never turns the keys on again must not keep an
-/// application from deleting for long.
+/// How long a lost pragma is remembered. A migration sends its statements in quick succession, and
+/// one that never re-enables foreign keys must not block an application's deletes for long.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// Few programs run a migration at the same time.
+/// The number of clients remembered. Few programs run a migration at the same time.
 const CLIENTS_MAX: usize = 32;
 
-/// Longer names of programs are cut, so that the list stays small.
+/// A longer `User-Agent` is truncated, so that the list stays small.
 const AGENT_CHARACTERS_MAX: usize = 100;
 
-/// A request's address says nothing, because any node may have forwarded it.
+/// Identifies a program by its user and `User-Agent`. The request's address is of no use, because
+/// any node may have forwarded the request.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ClientKind {
     user: Option<String>,
@@ -43,12 +48,13 @@ impl ClientKind {
     }
 }
 
-/// The newest comes first.
+/// The clients that have recently lost the pragma, newest first.
 #[derive(Default)]
 pub(in crate::api) struct LostPragmas(Mutex<VecDeque<(ClientKind, Instant)>>);
 
 impl LostPragmas {
-    /// Notes a `PRAGMA foreign_keys` that is ON, or that its session has not used.
+    /// Records an unused `PRAGMA foreign_keys=OFF` of this client or, if `is_on`, forgets the
+    /// client.
     pub(super) fn note(&self, client: &ClientKind, is_on: bool) {
         let mut all = os::lock(&self.0);
         all.retain(|(other, _)| other != client);

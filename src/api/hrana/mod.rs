@@ -1,20 +1,24 @@
-//! Hrana over HTTP, in JSON: the protocol of libSQL's clients. Its streams are our sessions.
+//! Hrana over HTTP, in JSON: the protocol of libSQL's clients, which supports interactive
+//! transactions.
+//!
+//! A client sends a *pipeline* of requests in each HTTP body. What Hrana calls a stream is a
+//! Quorlite *session*, the equivalent of one SQLite connection. Each response contains a *baton*, a
+//! token that the client sends with its next body in order to continue the session. Each statement
+//! runs as one *step* of the session. The leader serves every request, and followers forward them.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `routes` | the endpoints: users, forwarding, and errors of a whole request |
-//! | `parse` | request bodies; reads a result, for our own client |
+//! | `routes` | the endpoints: authentication, forwarding, and errors of a whole body |
+//! | `parse` | parses request bodies, and results for our own client |
 //! | `stream` | runs the requests of one body in its session |
-//! | `closing` | errors for what a request loses by closing its session |
-//! | `lost_pragmas` | who has turned foreign keys off in a session that has closed |
-//! | `commits` | whether a request, or an earlier attempt, may have committed |
-//! | `tickets` | tells a client what a batch has committed after its response was lost |
-//! | `baton` | the token that names a session between two requests |
-//! | `forwarded` | ends the transactions that a stopping node has forwarded |
-//! | `encode` | response bodies |
-//! | `cursor` | the response of a cursor, and the query that runs while it is sent |
-//!
-//! The leader serves every request.
+//! | `closing` | reports state that a request loses by closing its session |
+//! | `lost_pragmas` | remembers clients that disabled foreign keys in a closed session |
+//! | `commits` | decides whether a request, or an earlier attempt, may have committed |
+//! | `tickets` | reports what a batch has committed after its response was lost |
+//! | `baton` | the token that identifies a session between two requests |
+//! | `forwarded` | rolls back the transactions that a stopping node has forwarded |
+//! | `encode` | encodes response bodies |
+//! | `cursor` | streams the response of a cursor |
 
 mod baton;
 mod closing;

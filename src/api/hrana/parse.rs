@@ -1,9 +1,12 @@
-//! Reads the JSON of Hrana: requests on the server, and results for our own client.
+//! Parses the JSON of Hrana (libSQL's protocol): request bodies on the server, and results in our
+//! own client.
 //!
-//! Unknown fields are ignored, as the protocol asks.
+//! Bodies are first deserialised into `Wire*` structs, and then validated and converted to a
+//! `Pipeline`. Unknown fields are ignored, as the protocol requires.
 //!
-//! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the
-//! whole object a second time. serde_json's limit on nesting also bounds the conditions.
+//! Each `Wire*` struct has the fields of all variants of its object, because a tagged enum would
+//! make serde buffer the whole object a second time. serde_json's limit on nesting also bounds the
+//! depth of step conditions.
 
 use std::borrow::Cow;
 
@@ -20,19 +23,20 @@ use crate::command::{Parameters, Value};
 use crate::db::outcome::{Outcome, Rows, StatementResult};
 use crate::db::session::{StepCondition, StoredTexts};
 
-/// Clients differ in whether they pad.
+/// Accepts base64 with or without padding, because clients differ.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// An object once it is parsed, with its share of a step and of that step's result.
+/// The estimated memory for a parsed JSON object, including its share of a step and of that step's
+/// result.
 const OBJECT_BYTES: u64 = 320;
 
-/// The same for the value of a parameter, which has no step and no result.
+/// The estimated memory for a parameter value, which has no step and no result.
 const VALUE_BYTES: u64 = 96;
 
-/// The types that only a value has.
+/// The `type` names that only a value object has, each with its closing quote.
 const VALUE_TYPES: [&[u8]; 5] = [b"integer\"", b"text\"", b"float\"", b"null\"", b"blob\""];
 
 /// The routes that run SQL.
@@ -46,8 +50,9 @@ pub(in crate::api) enum HranaEndpoint {
     Batch,
 }
 
-/// A body of any endpoint, as a pipeline.
+/// The request body of any endpoint, normalised to a list of requests.
 pub(in crate::api) struct Pipeline {
+    /// The token of the session to continue, or `None` to start a new session.
     pub(in crate::api) baton: Option<String>,
     pub(in crate::api) requests: Vec<HranaRequest>,
     pub(super) ticket: TicketUse,
@@ -55,7 +60,8 @@ pub(in crate::api) struct Pipeline {
     pub(super) last_row_id: i64,
 }
 
-/// What a body has to do with a ticket. All but `None` ask for a new one.
+/// How a body uses a ticket (a token with which the client can later ask what a batch committed;
+/// see `tickets`). Every variant except `None` also requests a new ticket.
 #[derive(PartialEq, Eq)]
 pub(super) enum TicketUse {
     None,
@@ -80,18 +86,18 @@ pub(in crate::api) enum HranaRequest {
 pub(in crate::api) enum SqlSource {
     Text(String),
     Stored(i32),
-    /// Several INSERTs in a step of a batch. This is our own addition to the protocol.
+    /// Several INSERTs in one step of a batch. This is Quorlite's extension to the protocol.
     Inserts(String),
 }
 
 pub(in crate::api) struct HranaStatement {
     pub(super) sql: SqlSource,
-    /// `Mixed` if both kinds were given, which fails the statement.
+    /// `Mixed` if both positional and named parameters were sent, which makes the statement fail.
     pub(super) parameters: Parameters,
     pub(super) wants_rows: bool,
 }
 
-/// Why a body is refused. Nothing of it has run.
+/// The reason why a body is refused. None of its requests has run.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::api) enum BadHranaBody {
     #[error("the body is no Hrana request: {0}")]
@@ -108,7 +114,7 @@ pub(in crate::api) enum BadHranaBody {
     TicketWithRequests,
 }
 
-/// The memory that a body takes until it is answered.
+/// Estimates the memory that a body needs until its response is sent.
 pub(super) fn weight(body: &[u8]) -> u64 {
     let object_bytes = |start: usize| match body[start..].strip_prefix(br#"{"type":""#) {
         Some(rest) if VALUE_TYPES.iter().any(|name| rest.starts_with(name)) => VALUE_BYTES,
@@ -268,7 +274,8 @@ enum ConditionType {
 }
 
 impl WireCondition {
-    /// `position` is that of its own step.
+    /// Validates the condition of the step at index `position`, which may refer only to earlier
+    /// steps.
     fn check(self, position: usize) -> Result<StepCondition, BadHranaBody> {
         let Self { r#type, step, cond, conds } = self;
         let succeeded = || match step {
@@ -284,7 +291,7 @@ impl WireCondition {
         };
         Ok(match r#type {
             ConditionType::Ok => succeeded()?,
-            // As in libSQL's server, a skipped step counts too.
+            // As in libSQL's server, a skipped step also counts as an error.
             ConditionType::Error => StepCondition::Not(Box::new(succeeded()?)),
             ConditionType::Not => StepCondition::Not(Box::new(
                 cond.ok_or(BadHranaBody::Missing("cond"))?.check(position)?,
@@ -404,8 +411,8 @@ impl HranaResult {
         self.query_duration_ms.map(|time| time / 1000.0)
     }
 
-    /// The body that `/db/query` has for these rows and this query string. `None` if either is
-    /// malformed.
+    /// Returns the response body that `/db/query` would have for these rows with this query string.
+    /// Returns `None` if either is malformed.
     pub(crate) fn into_response(self, query: &str) -> Option<Vec<u8>> {
         let form = ResultOptions::new(results::SqlEndpoint::Query, &Params::parse(query).ok()?);
         let seconds = self.seconds();

@@ -1,7 +1,11 @@
-//! The endpoints of Hrana.
+//! The HTTP endpoints of Hrana, the protocol of libSQL's clients.
 //!
-//! A request that fails as a whole gets 500 and the code `OUTCOME_UNKNOWN` if it may have written.
-//! Any other error status means that it has not.
+//! `serve` authenticates the caller, forwards the body to the leader if necessary, has `stream` run
+//! it in its session, and encodes the response. Errors are converted to the JSON form that Hrana
+//! clients expect.
+//!
+//! A request that fails as a whole gets status 500 and the code `OUTCOME_UNKNOWN` if it may have
+//! written. Any other error status means that it has not written.
 
 use std::io::ErrorKind;
 
@@ -33,22 +37,26 @@ use crate::node::{ClientRequestState, SessionClient};
 use crate::settings::Setting;
 use crate::util::error_code::FOREIGN_KEYS_HEADER;
 
-/// JavaScript's client reads an error only if the type has no charset.
+/// The content type has no charset, because the JavaScript client otherwise does not read an error
+/// body.
 const JSON: &str = "application/json";
 
-/// How the driver of knex, `@libsql/sqlite3`, begins its `User-Agent`.
+/// The start of the `User-Agent` of `@libsql/sqlite3`, the driver that knex uses.
 const KNEX_AGENT: &str = "node-fetch";
 
 const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
                           lead to an upgraded node";
 
-/// libSQL's clients cannot send a header, but they append their endpoints to the path of a URL.
+/// A path prefix that disables foreign keys. libSQL's clients cannot send a custom header, but they
+/// append their endpoints to the path of the configured URL.
 const KEYS_OFF_PREFIX: &str = "/foreign-keys-off";
 
-/// Tells the leader that [`FOREIGN_KEYS_HEADER`] stands for that prefix.
+/// Tells the leader that [`FOREIGN_KEYS_HEADER`] was derived from `KEYS_OFF_PREFIX`, and not sent
+/// by the client.
 const FROM_URL_HEADER: &str = "X-QUORLITE-FOREIGN-KEYS-FROM-URL";
 
-/// Replaces the prefix `/foreign-keys-off` with the header, which any leader understands.
+/// Replaces the path prefix `/foreign-keys-off` with the equivalent header, which a leader of any
+/// release understands.
 pub(in crate::api) fn move_setting_to_header(request: &mut Request<'_>) {
     let Some(rest) = request.path.strip_prefix(KEYS_OFF_PREFIX) else { return };
     // Some clients add a slash of their own.
@@ -67,7 +75,7 @@ pub(in crate::api) fn probe(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::text(200, "Hrana over HTTP, in JSON"))
 }
 
-/// Says that the process answers. `/readyz` says more.
+/// Reports only that the process is responding. `/readyz` has the real health checks.
 pub(in crate::api) fn health(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::empty(200))
 }
@@ -83,7 +91,7 @@ pub(in crate::api) fn dump(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(RouteCall { request: call.request, params, admission: None, ..*call }.run(backup::backup))
 }
 
-/// Gives an error of the rest of the API the form that Hrana's clients read.
+/// Converts a plain-text error from the rest of the API to the JSON form that Hrana clients read.
 pub(in crate::api) fn in_json(mut reply: Reply) -> Reply {
     if reply.status < 400 || is_json(&reply) {
         return reply;
@@ -137,8 +145,9 @@ pub(in crate::api) fn serve(call: &mut RouteCall<'_, '_>, endpoint: HranaEndpoin
     Ok(call.served(reply))
 }
 
-/// Runs a body on this node, and returns its response with the next ticket. `Err` holds the final
-/// response, which may be the leader's success or the outcome of a ticket.
+/// Runs a body on this node, and returns its response with the next ticket, if the client requested
+/// one (see `tickets`). `Err` holds the final HTTP response, which may also be the leader's
+/// successful response or the outcome of a ticket.
 fn run_body(
     call: &mut RouteCall<'_, '_>,
     sent: RawPipeline<'_>,
@@ -184,7 +193,9 @@ fn run_body(
     Err(call.fail(with_outcome(failure, caller.request_state.has_committed)))
 }
 
-/// Turns this node's failure to get a request served into errors of its statements.
+/// Converts a 5xx response for a request that could not be served into errors of its individual
+/// statements, so that the client keeps its session. Returns `reply` as `Err` if that is not
+/// possible.
 fn as_results(
     reply: Reply,
     sent: RawPipeline<'_>,
@@ -207,7 +218,8 @@ fn as_results(
     caller.answer_unserved(pipeline, &said, reply.is_of_unknown_outcome()).ok_or(reply)
 }
 
-/// Finds the user. A statement that needs a permission which the user lacks fails by itself.
+/// Authenticates the user, and collects the settings for running the request. A missing permission
+/// fails only the statements that need it.
 fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<HranaCaller<'a>, Reply> {
     let RouteCall { api, request, params, .. } = call;
     let has = |name| request.header(name).is_some_and(|it| !it.is_empty() && it != "default");
@@ -287,7 +299,7 @@ impl HranaCaller<'_> {
     }
 }
 
-/// Makes a failure say whether the request may have written.
+/// Adjusts a failure so that it reports whether the request may have written.
 fn with_outcome(failure: errors::ApiError, has_committed: bool) -> errors::ApiError {
     use errors::ApiError as F;
     let why = match failure {

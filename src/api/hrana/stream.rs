@@ -1,6 +1,12 @@
-//! Runs the requests of one body in its session.
+//! Runs the requests of one Hrana body (a pipeline) in its session.
 //!
-//! All requests become steps before the first runs. So a body that is refused has done nothing.
+//! A session is the equivalent of one SQLite connection, and the baton is the token that identifies
+//! it between bodies. `run_pipeline` resumes the session from the baton or starts a new one,
+//! converts the requests to steps (one for each statement), runs them, and then closes the session
+//! or issues the next baton.
+//!
+//! All requests are converted before the first step runs, so a body that is refused has no effect
+//! on the database.
 
 use super::baton::{Baton, SessionRef};
 use super::closing::{self, RollbackLoss};
@@ -24,58 +30,62 @@ use crate::os;
 use crate::util::error_code::ErrorCode;
 use crate::util::sql_cause::NOT_PERMITTED;
 
-/// The texts that a session may store. JavaScript's client stores up to 30.
+/// The number of SQL texts that a session may store. The JavaScript client stores up to 30.
 const STORED_MAX: usize = 128;
 
-/// The length of a stored text. That client stores none above 5,000 characters.
+/// The length limit for a stored SQL text. The JavaScript client stores none above 5,000
+/// characters.
 const STORED_BYTES_MAX: usize = 32 << 10;
 
-/// A step of a script, and its result.
+/// The estimated memory for one step of a script, including its result.
 const STEP_BYTES: u64 = 400;
 
 const GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
                     has changed, the client's node has stopped, or the leader had too many";
 
-/// Who may do what in one request.
+/// The caller of one HTTP request: its identity, permissions and settings, and the state that
+/// accumulates while the request runs.
 pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
     pub(super) request_state: ClientRequestState,
     pub(super) kind: ClientKind,
     pub(super) may_read: bool,
     pub(super) tag: Option<u64>,
-    /// Whether a new session enforces foreign keys, if the client says so.
+    /// Whether a new session enforces foreign keys, or `None` for the default.
     pub(super) foreign_keys: Option<bool>,
-    /// Whether the client keeps one session for each connection, as our own clients do. Others may
-    /// close it after any statement, so their new session may continue an earlier one.
+    /// Whether the client keeps one session for each connection, as Quorlite's own clients do.
+    /// Other clients may close the session after any statement, so their new session may be the
+    /// logical continuation of an earlier one.
     pub(super) keeps_sessions: bool,
     pub(super) warnings: StateWarnings,
-    /// knex sends no ROLLBACK after a failed COMMIT, and gives up a stream after an error status.
+    /// Whether the client is knex, which needs workarounds: it sends no ROLLBACK after a failed
+    /// COMMIT, and its driver abandons a session after an error status.
     pub(super) is_knex: bool,
-    /// The mark of the node that has forwarded the request.
+    /// The random id of the node that has forwarded the request, if any.
     pub(super) forwarder: Option<u64>,
-    /// The memory of the body and its steps.
+    /// The memory reserved for the body and its steps.
     pub(super) held: Reservation,
-    /// A cursor's query that is still to run, and its session.
+    /// A cursor's query that will run while the response is sent, with its session.
     pub(super) streamed: Option<(Session, Vec<SessionStep>)>,
 }
 
-/// The answer to one request.
+/// The response to one request of a pipeline.
 pub(super) enum HranaResponse {
     Execute(SessionStepResult),
     Batch(Vec<SessionStepResult>),
     Describe(SessionStepResult),
-    /// It has no fields but this type.
+    /// A response that has no fields other than its `type`, which is this string.
     Plain(&'static str),
     Autocommit(bool),
     Failed(StepError),
 }
 
-/// Why a whole body fails.
+/// The reason why a whole body fails.
 #[derive(Debug)]
 pub(super) enum PipelineError {
-    /// The client has made a mistake, or has lost its stored SQL. Nothing has run.
+    /// The request is invalid, or refers to stored SQL that has been lost. Nothing has run.
     Refused(StepError),
-    /// The baton leads to no session. Nothing has run.
+    /// The baton does not refer to a usable session. Nothing has run.
     SessionLost(ErrorCode, StepError),
     TooManyStatements,
     Session(SessionError),
@@ -94,7 +104,7 @@ enum FinishedRequest {
     Other(HranaResponse),
 }
 
-/// Runs a batch of a session.
+/// A function that runs a batch of steps in a session.
 type StepRunner<'r> = &'r dyn Fn(
     &mut Session,
     Vec<SessionStep>,
@@ -111,7 +121,8 @@ impl HranaCaller<'_> {
     ) -> Result<PipelineResponse, PipelineError> {
         let Pipeline { baton, requests, last_row_id, .. } = pipeline;
         let Api { node, settings, used_batons, .. } = self.api;
-        // This keeps the session, so that the client can send less at a time.
+        // Check this before the baton is used, so that the session survives and the client can send
+        // smaller batches.
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
         if batches_exceed(&requests, steps_max) {
             return Err(PipelineError::TooManyStatements);
@@ -135,11 +146,14 @@ impl HranaCaller<'_> {
         answered.inspect_err(|_| used_batons.mark_unused(nonce))
     }
 
-    /// Answers a request that no leader has served, so that its session goes on.
+    /// Builds a status 200 response for a request that no leader has served, with an error for each
+    /// statement, so that the client keeps its session. Returns `None` if the request must fail as
+    /// a whole instead.
     ///
-    /// After any status but 200, Turso's drivers forget their transaction, and then report its
-    /// COMMIT as done. The driver of knex never uses its stream again, and knex never replaces it.
-    /// So for knex, a single statement fails by itself outside a transaction too.
+    /// After any status other than 200, Turso's drivers forget their transaction, and then report
+    /// its COMMIT as successful. The driver of knex never uses its session again, and knex never
+    /// replaces it. For knex, a single statement is therefore also reported this way outside a
+    /// transaction.
     pub(super) fn answer_unserved(
         &mut self,
         Pipeline { baton, requests, .. }: Pipeline,
@@ -170,12 +184,14 @@ impl HranaCaller<'_> {
         self.run_requests(session, requests, run).ok()
     }
 
-    /// Whether only a leader can tell that an earlier attempt has not committed.
+    /// Whether the pipeline would commit a transaction that an earlier attempt may already have
+    /// committed, which only a leader can rule out.
     pub(super) fn may_repeat_commit(&self, Pipeline { baton, requests, .. }: &Pipeline) -> bool {
         let baton = baton.as_ref().and_then(|text| Baton::decode(text, &self.owner()));
         baton.is_some_and(|baton| commits::commit_writes(&baton, requests))
     }
 
+    /// Returns the string that ties batons and tickets to this cluster and user.
     pub(super) fn owner(&self) -> String {
         let user = self.request_state.sender.user.as_deref().unwrap_or("*");
         format!("{} {user}", self.api.node.cluster_name())
@@ -199,13 +215,14 @@ impl HranaCaller<'_> {
         if let Some(session) = self.api.node.take_session(kept.key, user) {
             return Ok(session);
         }
-        // A client with tickets repeats only what has not committed.
+        // A client that uses tickets (see `tickets`) repeats only batches that have not committed.
         if self.request_state.ticket.is_none() && commits::commit_writes(&baton, requests) {
             commits::check_uncommitted(&self.api.node, &baton, self.api.settings.apply_timeout)
                 .map_err(PipelineError::Session)?;
         }
         let context = baton.context;
-        // A statement for a temporary table could meet a lasting one of the same name.
+        // Refuse to continue, because a statement meant for a temporary table could reach a
+        // permanent table of the same name.
         if kept.has_temporary && !matches!(requests, [HranaRequest::Close]) {
             let message = format!("the temporary tables are lost, because {GONE}. Connect again");
             let code = if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" };
@@ -222,7 +239,8 @@ impl HranaCaller<'_> {
         Ok(Session::lost(context, StepError::new(LOST, &message)))
     }
 
-    /// A cursor begins with its baton. So only what cannot change the session may run later.
+    /// Whether the steps can run while the cursor's response is being sent. That response begins
+    /// with the next baton, so only a query that cannot change the session may be deferred.
     fn streams(&self, session: &Session, steps: &[SessionStep]) -> bool {
         let [step @ SessionStep { wants_rows: true, .. }] = steps else { return false };
         self.request_state.results.may_spool
@@ -261,8 +279,9 @@ impl HranaCaller<'_> {
         session.context.expects_keys_off = self.api.lost_pragmas.expects_keys_off(&self.kind);
         let mut ran = Vec::with_capacity(count);
         for request in prepared {
-            // The Rust crate remembers this answer for its next session. After a COMMIT that has
-            // failed, it would send no BEGIN there.
+            // Report autocommit directly before a close, because libSQL's Rust crate remembers this
+            // response for its next session. After a failed COMMIT, it would otherwise send no
+            // BEGIN there.
             let is_closing = closes && ran.len() + 2 == count;
             ran.push(match request {
                 PreparedRequest::Steps(steps, respond) if self.streams(session, &steps) => {
@@ -324,8 +343,9 @@ impl HranaCaller<'_> {
             session.close(&self.api.node, &mut self.request_state, wait_max);
             return Ok((None, responses));
         }
-        // A client that has gone would keep others waiting until its time is up. One that has only
-        // stopped sending still reads the baton, and must learn of the rollback through it.
+        // Roll back if the client has disconnected, because its transaction would block other
+        // writes until it times out. A client that has only closed its sending side still reads the
+        // baton, and must learn of the rollback through it.
         if session.is_writing() && (self.request_state.gone)() {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
@@ -382,8 +402,8 @@ impl StepBuilder<'_, '_> {
         Ok(match request {
             HranaRequest::Execute(statement) => {
                 let mut steps = vec![self.step(None, statement)?];
-                // A deferred foreign key leaves the transaction open, and the pool's next writes
-                // would be lost with it.
+                // A COMMIT that fails on a deferred foreign key leaves the transaction open. Roll
+                // it back, or the next writes of knex's pool would be lost with it.
                 if self.caller.is_knex && steps[0].class() == StatementClass::Commit {
                     let condition = Some(StepCondition::Not(Box::new(StepCondition::IsAutocommit)));
                     let rollback = SessionStep::new(command::Statement::plain("ROLLBACK"));
@@ -399,7 +419,8 @@ impl StepBuilder<'_, '_> {
                 let failed = |it| {
                     if let SessionStepResult::Failed(failure) = it { Some(failure) } else { None }
                 };
-                // The last error has ended the script. Any before it only report the rollback.
+                // The last error is the one that ended the script. Earlier errors only report the
+                // rollback.
                 let failure = done.into_iter().rev().find_map(failed);
                 failure.map_or(HranaResponse::Plain("sequence"), HranaResponse::Failed)
             }),

@@ -1,20 +1,22 @@
-//! Lets a client find out what a batch has committed after its response was lost.
+//! Lets a Hrana client find out what a batch has committed after the response was lost.
 //!
-//! This is our own addition to the protocol. A response carries a ticket if the client asks for
-//! one. The client sends its next committing batch with that ticket, and each log entry of the
-//! batch then holds a [`CommitReceipt`]. After a lost response, the client asks any leader for the
-//! outcome of the ticket, and the leader searches its log from the position in the ticket.
+//! This is Quorlite's extension to the protocol. A response carries a ticket (a one-time token) if
+//! the client requests one. The client sends its next committing batch with that ticket, and each
+//! log entry of the batch then contains a [`CommitReceipt`]. After a lost response, the client asks
+//! any leader for the outcome of the ticket, and the leader searches its log from the position
+//! stored in the ticket.
 //!
-//! The answer must be final, although the batch may still be in a socket buffer, on a forwarding
-//! node or on a deposed leader. Four rules ensure that:
+//! The reported outcome must be final, although the batch may still be in a socket buffer, on a
+//! forwarding node or on a deposed leader. Four rules ensure that:
 //!
-//! * Only the process that issued a ticket accepts it, and only once. A question about the outcome
-//!   also uses the ticket up.
-//! * The batch commits only in the term of the ticket. The writer and the consensus thread check
-//!   that, so a later leader has all of the batch's entries once it has committed one of its own.
-//! * In the ticket's own term, the leader answers only after the writer has let go of the batch,
-//!   and after a new entry has committed behind it.
-//! * The body of such a batch has no `requests`, so a release without tickets refuses it.
+//! * Only the process that issued a ticket accepts it, and only once. Asking for the outcome also
+//!   consumes the ticket.
+//! * The batch commits only in the Raft term of the ticket, which the writer thread and the
+//!   consensus thread check. A later leader therefore has all of the batch's entries once it has
+//!   committed an entry of its own.
+//! * In the ticket's own term, the leader responds only after the writer thread has finished with
+//!   the batch, and after a later entry has committed.
+//! * The body of such a batch has no `requests` field, so a release without tickets refuses it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -28,25 +30,25 @@ use crate::db::session::StepError;
 use crate::node::{ActiveTicket, CommitReceipt, ReadError, SessionError, TicketOutcome};
 use crate::os;
 
-/// The used tickets that are remembered, at about 80 bytes each. Older tickets expire, which costs
-/// their clients one more request.
+/// The number of used tickets that are remembered, at about 80 bytes each. Older tickets expire,
+/// which costs their clients one more request.
 const USED_MAX: usize = 8 << 10;
 
 const STILL_RUNNING: &str = "the request with this ticket is still running: ask again";
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Ticket {
-    /// Identifies the process that issued it.
+    /// Identifies the process that issued the ticket.
     issuer: u64,
-    /// Counts the tickets of that process.
+    /// The sequence number of the ticket within that process.
     serial: u64,
-    /// Random, so that no client can name the ticket of another.
+    /// Random, so that a client cannot guess another client's ticket.
     id: u64,
     /// The issuer's term and last applied entry.
     position: (u64, u64),
 }
 
-/// The tickets of this process.
+/// Issues this process's tickets, and tracks which of them have been used.
 pub(in crate::api) struct Tickets {
     issuer: u64,
     table: Mutex<TicketTable>,
@@ -57,7 +59,8 @@ struct TicketTable {
     last_serial: u64,
     /// Tickets up to this serial are refused, because `used` may have forgotten them.
     expired_serial: u64,
-    /// By serial and id. A batch is running as long as its reference is alive.
+    /// The used tickets, by serial and id. A ticket's batch is running for as long as the weak
+    /// reference is alive.
     used: BTreeMap<(u64, u64), Weak<ActiveTicket>>,
 }
 
@@ -80,7 +83,7 @@ impl Tickets {
         Ticket { issuer: self.issuer, serial: table.last_serial, id, position }
     }
 
-    /// After this call, no later one succeeds for the same ticket.
+    /// Marks a ticket as used. After this call, no later call succeeds for the same ticket.
     fn redeem(&self, ticket: Ticket, term: u64) -> Result<Arc<ActiveTicket>, TicketRefusal> {
         let mut table = os::lock(&self.table);
         let key = (ticket.serial, ticket.id);
@@ -112,7 +115,7 @@ impl HranaCaller<'_> {
         baton::seal(&self.api.tickets.issue(self.api.node.log_position()), &self.owner())
     }
 
-    /// Uses a ticket up for the batch that is about to run.
+    /// Consumes a ticket for the batch that is about to run.
     pub(super) fn redeem_ticket(&self, text: &str) -> Result<Arc<ActiveTicket>, PipelineError> {
         let redeemed = baton::unseal(text, &self.owner())
             .ok_or(TicketRefusal::Expired)
@@ -131,7 +134,8 @@ impl HranaCaller<'_> {
         })
     }
 
-    /// Returns the response to a question about a ticket, whose batch can commit nothing later.
+    /// Builds the response to a request for a ticket's outcome. After this, the ticket's batch can
+    /// no longer commit anything.
     pub(super) fn ticket_outcome(&self, text: &str) -> Result<Value, PipelineError> {
         let outcome = match baton::unseal(text, &self.owner()) {
             Some(ticket) => self
@@ -156,7 +160,7 @@ impl HranaCaller<'_> {
     }
 }
 
-/// Integers of 64 bits are strings, as elsewhere in the protocol.
+/// Encodes a receipt. 64-bit integers are JSON strings, as elsewhere in the protocol.
 fn encode_receipt(receipt: CommitReceipt) -> Value {
     let CommitReceipt { steps, rows_changed, last_insert_id, error, has_columns, values } = receipt;
     json!({

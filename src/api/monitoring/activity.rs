@@ -1,7 +1,8 @@
-//! The writes, their latency and the database's size over the last hour, for the console's charts.
+//! Records the write count, write latency and database size over the last hour, for the charts in
+//! the web console.
 //!
-//! The thread `activity` takes the samples, and they are only in memory. Writes are counted on the
-//! leader, so the cluster's hour is the sum of its members' hours.
+//! The thread `activity` takes one sample per `STEP`, and keeps the samples only in memory. Writes
+//! are counted on the leader, so the figures for the cluster are the sums of those of its members.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,26 +16,28 @@ use crate::api::Api;
 use crate::os::{self, Sleeper, Worker};
 use crate::stats;
 
-/// A small chart has about one pixel for each step, and an idle node rarely wakes for it.
+/// The sampling interval. It gives about one pixel per sample in a small chart, and rarely wakes an
+/// idle node.
 const STEP: Duration = Duration::from_secs(15);
 
-/// The steps of one hour.
+/// The number of samples in one hour.
 const STEPS_MAX: usize = 240;
 
-/// How long a shutdown waits for a sample, which may wait for a read connection.
+/// How long a shutdown waits for a sample in progress, which may itself be waiting for a read
+/// connection.
 const STOP_MAX: Duration = Duration::from_millis(100);
 
-/// One node's figures of one step.
+/// One node's figures for one sampling interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(super) struct ActivitySample {
-    /// `None` if the node did not lead, and so knows nothing of the writes.
+    /// `None` if the node was not the leader, and so did not count writes.
     writes: Option<u64>,
-    /// The time that these writes took together.
+    /// The total duration of these writes, in microseconds.
     micros: u64,
     bytes: Option<u64>,
 }
 
-/// This node's steps, the oldest first.
+/// This node's samples, oldest first.
 #[derive(Default)]
 pub(in crate::api) struct ActivityLog(Mutex<VecDeque<ActivitySample>>);
 
@@ -43,7 +46,7 @@ impl ActivityLog {
         os::lock(&self.0).iter().copied().collect()
     }
 
-    /// Spreads a sample over `count` steps. There are several if the thread was held up.
+    /// Spreads a sample evenly over `count` intervals. `count` exceeds 1 if the thread was delayed.
     fn push(&self, sample: ActivitySample, count: u64) {
         let share = |total: u64, at: u64| total / count + u64::from(at < total % count);
         let shares = (0..count).take(STEPS_MAX).map(|at| ActivitySample {
@@ -61,7 +64,7 @@ impl ActivityLog {
     }
 }
 
-/// Starts the thread. Dropping the result stops it.
+/// Starts the sampling thread, which stops when the returned `Worker` is dropped.
 pub(crate) fn record_activity(api: &Arc<Api>) -> io::Result<Worker> {
     let api = Arc::clone(api);
     Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper))
@@ -71,7 +74,7 @@ fn record(api: &Api, sleeper: &Sleeper) {
     let (mut due, mut before) = (Instant::now() + STEP, stats::writes());
     let (mut measured_at, mut bytes) = (None, None);
     while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
-        // An idle node runs no SQL.
+        // Measure the size only after a change, so that an idle node runs no SQL.
         let applied = Some(api.node.progress().1);
         if applied != measured_at || bytes.is_none() {
             (measured_at, bytes) = (applied, api.node.database_bytes());
@@ -87,8 +90,9 @@ fn record(api: &Api, sleeper: &Sleeper) {
     }
 }
 
-/// Adds the members' steps, whose last ones are at most a step apart. The first member that knows a
-/// size gives it. A figure is null if no member knows it.
+/// Sums the members' samples, aligned at the newest sample, since those are at most one interval
+/// apart. The size is taken from the first member that has one. A figure is null if no member has
+/// it.
 pub(super) fn last_hour(members: &[Vec<ActivitySample>]) -> Value {
     let length = members.iter().map(Vec::len).max().unwrap_or(0).min(STEPS_MAX);
     let sums = (0..length).rev().map(|age| {

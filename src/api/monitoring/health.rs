@@ -1,14 +1,13 @@
 //! `/readyz`: reports readiness as text for people and as a status code for probes.
 //!
-//! The checks are read-only. They run in dependency order and stop at the first failure.
-//! That is the finding `not-ready` of `doctor`.
+//! The checks are read-only. They run in dependency order and stop at the first failure, which
+//! `doctor` also reports as `not-ready`. Query parameters add further checks:
 //!
-//! `/readyz?leader`: the node is ready, and a majority confirms that it leads.
-//!
-//! `/readyz?backup_max_age`: the last automatic backup is recent enough, and no voter would take
-//! fewer backups than another.
-//! Only the leader takes backups, so a follower asks it for the age of the last one. The follower
-//! caches the response for a few seconds, because probes are frequent.
+//! * `leader`: a majority confirms that this node is the leader.
+//! * `backup_max_age`: the last scheduled backup is recent enough, and no voter would take fewer
+//!   backups than another if it became leader. Only the leader takes backups, so a follower asks
+//!   the leader for the age of the last backup. The follower caches the response for a few seconds,
+//!   because probes are frequent.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -30,14 +29,15 @@ use crate::{duration, os};
 /// intervals and gives other nodes time to take over.
 const READ_FAULT_SHOWN: Duration = Duration::from_secs(60);
 
-/// How long a follower may take none of the committed entries that it lacks. A sync or a repeated
-/// append takes far less.
+/// How long a follower may go without saving any of the committed entries that it is missing. A
+/// sync or a retried append takes far less time.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// How long the checks for `/overview` wait for another node.
 const OVERVIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The last line of the leader's report. An older server ignores the parameter, and omits it.
+/// The last line of the leader's report for `/readyz?leader`. An older server ignores the parameter
+/// and omits this line.
 pub(crate) const LEADS: &str = "[+]this node is the leader";
 
 const FOLLOWS: &str = "[+]this node is not the leader";
@@ -56,7 +56,7 @@ pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut is_ready = failed.is_none();
     report.extend(failed);
     if is_ready && call.has(QueryFlag::Leader) {
-        // A leader that was paused or cut off may not know yet that it has a successor.
+        // A leader that was paused or partitioned may not know yet that it has been replaced.
         is_ready = call.node.is_leader() && call.node.confirm_lead(call.params.timeout()).is_ok();
         report.push(if is_ready { LEADS } else { FOLLOWS }.to_owned());
     }
@@ -64,7 +64,7 @@ pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(Reply { status, ..reply::bytes(report.join("\n").into_bytes()) })
 }
 
-/// Returns the check that fails, if one does.
+/// Returns the message of the first failed check, or `None` if the node is ready.
 pub(super) fn why_not_ready(api: &Api) -> Option<String> {
     let (mut params, mut report) = (Params::default(), Vec::new());
     params.given_timeout = Some(OVERVIEW_WAIT_MAX);
@@ -81,7 +81,7 @@ fn restoring(api: &Api) -> Option<String> {
     api.node.is_restoring().then(|| line.to_owned())
 }
 
-/// Reports a log that has long gained none of the committed entries that it lacks.
+/// Reports a follower that has not saved any of its missing committed entries for `STALL_MAX`.
 fn stalled(api: &Api) -> Option<String> {
     let (entries, time) = api.node.stall().filter(|(_, time)| *time > STALL_MAX)?;
     Some(incoming(api).unwrap_or_else(|| {
@@ -93,11 +93,11 @@ fn stalled(api: &Api) -> Option<String> {
     }))
 }
 
-/// Names the voters that do not answer, if any.
+/// Reports the voters that do not respond, if any.
 fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     let cluster = api.node.cluster();
     let voters: Vec<_> = cluster.members.values().filter(|member| member.is_voter).collect();
-    // The report must reach the caller before the timeout does.
+    // Use half of the timeout, so that the report reaches the caller before the caller gives up.
     let mut missing = api.ask_members(&voters, &cluster, timeout / 2);
     let in_doubt = missing.values().filter(|health| health.is_in_doubt).count();
     missing.retain(|_, health| health.version.is_err());
@@ -108,6 +108,8 @@ fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     })
 }
 
+/// Lists the unreachable voters, with advice. `distrusting` is the number of reachable voters that
+/// may have lost log entries, and so cannot be counted on to vote.
 fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String {
     let needed = voters / 2 + 1;
     let advice = if voters - missing.len() >= needed + in_doubt {
@@ -126,9 +128,10 @@ fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String 
     format!("[+]voters that do not answer: {}; {advice}", missing.join(", "))
 }
 
-/// Appends one line per check up to the first failure, whose last line it returns.
+/// Runs the checks and appends their lines to `report`. Stops at the first failure and returns its
+/// final line, or returns `None` if all checks pass.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String> {
-    // This comes first, because other checks read the disk.
+    // This check comes first, because the other checks read the disk and would hang too.
     if let Some(hang) = api.node.disk_hang() {
         return Some(format!("[+]store not ready: {hang}; check the disk and the system log"));
     }
@@ -140,7 +143,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     match api.reach_leader(params.timeout()) {
         None => {
             report.push("[+]leader does not exist".to_owned());
-            // A new node does not know the members before it has the database.
+            // A new node does not know the members until it has received the database.
             return incoming(api)
                 .or_else(|| missing_voters(api, params.timeout()))
                 .or_else(|| report.pop());
@@ -199,11 +202,11 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     None
 }
 
-/// The age of the last verified backup, or the reason it is unknown. Of several targets, it is that
-/// of the one with this label.
+/// The age of the last verified backup, or the reason why it is unknown. If there are several
+/// targets, the second field is the label of the target that the result refers to.
 type BackupAge = (Result<Duration, NoRecentBackup>, Option<String>);
 
-/// Why the check fails.
+/// The reason why the check `backup_max_age` fails.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(in crate::api) enum NoRecentBackup {
     #[error(
@@ -212,7 +215,7 @@ pub(in crate::api) enum NoRecentBackup {
         duration::print(*.age_max)
     )]
     TooOld { age: Duration, age_max: Duration },
-    /// The words of the leader's backup thread.
+    /// A message from the leader's backup thread.
     #[error("{0}")]
     Alarm(String),
     #[error("the leader takes no automatic backups (-auto-backup)")]
@@ -229,12 +232,13 @@ pub(in crate::api) enum NoRecentBackup {
     Unanswered(NodeCallError),
 }
 
-/// The leader's cached response, the time it arrived, and the label that was asked for.
+/// The arrival time of the leader's last response, the target label that was requested, and the
+/// response itself.
 #[derive(Default)]
 pub(in crate::api) struct BackupAgeCache(Mutex<Option<(Instant, Option<String>, BackupAge)>>);
 
-/// Checks that the last verified backup is at most `age_max` old, at the target with this
-/// label or at each one.
+/// Checks that the last verified backup is at most `age_max` old, at the target with `label` or,
+/// without a label, at every target.
 fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), NoRecentBackup> {
     let (age, stalest) = backup_age(api, label);
     let why = match age {
@@ -272,7 +276,7 @@ fn ask_leader(api: &Api, question: &Value) -> Result<BackupsReport, NoRecentBack
     api.ask_for_backups(&leader.raft_address, question).map_err(NoRecentBackup::Unanswered)
 }
 
-/// Reads the leader's report.
+/// Extracts the backup age from the leader's report.
 fn age_in(report: BackupsReport, label: Option<&str>) -> BackupAge {
     let refusal = match (report.alarm, label) {
         (Some(alarm), _) => NoRecentBackup::Alarm(alarm),

@@ -1,10 +1,11 @@
-//! `/debug/vars`, `/metrics` and `/licenses`.
+//! `/debug/vars` (counters in Go's expvar format), `/metrics` (Prometheus format) and `/licenses`.
 //!
-//! `samples` is the one source of both formats and of the push over OTLP. Counters come from
-//! `stats` and from the listeners. Gauges are read from the node on each request. The findings are
-//! those of `/doctor`, so they describe the whole cluster as this node sees it.
+//! `samples` is the single source for both formats and for the push over OTLP. Counters come from
+//! `stats` and from the listeners. Gauges are read from the node on each request. The findings
+//! (diagnosed problems and notes) are those of `/doctor`, so they describe the whole cluster as
+//! this node sees it.
 //!
-//! The alert rules in `scripts/quorlite-alerts.yml` depend on these names.
+//! The alert rules in `scripts/quorlite-alerts.yml` depend on the metric names.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -29,7 +30,7 @@ use crate::util::packed::PackedText;
 /// Content type of the Prometheus text format.
 pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// This program's licence and those of the crates in it, as `scripts/licenses` collects them.
+/// The licences of this program and of its dependencies, as collected by `scripts/licenses`.
 const LICENSES: PackedText = PackedText(include_bytes!("../licenses.txt.gz"));
 
 /// Group name of the listener's counters.
@@ -52,6 +53,7 @@ fn samples_with(api: &Api, findings: &[ListedFinding]) -> Vec<Sample> {
     samples_in_maps(api).into_iter().chain(gauges).chain(counters).collect()
 }
 
+/// Returns the samples that belong to a group, and so appear in a map of `/debug/vars`.
 fn samples_in_maps(api: &Api) -> Vec<Sample> {
     let nodes = api.nodes_listener.get().cloned().unwrap_or_default();
     let mut all = counters(&api.listener.snapshot(), &nodes.snapshot());
@@ -104,7 +106,8 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
     let shown = |of: &Counters| of.get(Count::Handshakes) + of.get(Count::FailedHandshakes);
     let (accepted, refused) = (nodes.get(Count::Accepted), nodes.get(Count::Refused));
     let derived = [
-        // Tools read this key. It stays 0, because the database is its own snapshot.
+        // Tools for rqlite read this key. It is always 0, because the database file is itself the
+        // Raft snapshot.
         ("store", "num_restores_start", "Startups that had to copy a snapshot.", false, 0),
         ("http", "tls_cert_fetched", "TLS handshakes that clients began.", false, shown(clients)),
         ("mux", "num_tls_cert_fetched", "TLS handshakes that nodes began.", false, shown(nodes)),
@@ -203,7 +206,8 @@ fn push_histogram(text: &mut String, name: &str, label: Option<&str>, values: &L
 fn push_metric(text: &mut String, sample: Sample) {
     let Sample { group, key, help, is_gauge, value } = sample;
     let mut forms = vec![(in_base_unit(key, value), help.to_owned())];
-    // These are in milliseconds without saying so. Dashboards may use them, so they stay.
+    // These values are in milliseconds although their names have no unit. Keep the old form too,
+    // because dashboards may use it.
     if key.ends_with("_duration") {
         let help = help.replace("Milliseconds", "Seconds");
         forms.push((in_base_unit(&format!("{key}_ms"), value), help));

@@ -1,4 +1,5 @@
-//! The routes that report on the node.
+//! The HTTP routes that report on the node and the cluster: status, health probes, metrics, the
+//! console's overview, and the diagnosis for `quorlite doctor`.
 
 pub(super) mod activity;
 pub(super) mod differences;

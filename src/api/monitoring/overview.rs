@@ -1,12 +1,14 @@
-//! `/overview`: what every member says of itself, so that any node can show the cluster's health.
-//! `/doctor`: the judgement of that.
+//! `/overview` and `/doctor`: collect a report from every member, so that any node can show the
+//! health of the whole cluster.
 //!
-//! Only the leader knows how its backups and its change events fare. Nothing is cached, and a
-//! member that gives no report is listed as unknown.
+//! `/overview` returns the reports together with the diagnosis that `doctor` derives from them, and
+//! `/doctor` returns only the diagnosis. The members must be asked because, for example, only the
+//! leader knows the state of backups and change data capture. Nothing is cached, and a member that
+//! sends no report is listed as unknown.
 //!
-//! `/metrics` has the same findings. Because scrapes are frequent and have a deadline, a scrape
-//! sends no request to a backup target, asks nothing twice, and asks nothing more of a member that
-//! has failed its probe.
+//! `/metrics` exports the same findings (diagnosed problems and notes). Because scrapes are
+//! frequent and have a deadline, a scrape sends no request to a backup target, retries nothing, and
+//! sends no further request to a member that has failed its probe.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -26,18 +28,18 @@ use crate::findings::FindingKind;
 use crate::findings::check::{Judgement, ListedFinding};
 use crate::node::{Cluster, Member};
 
-/// How long a member may take. Its own checks wait for one second at most.
+/// The timeout for a member's report. The member's own checks wait for one second at most.
 const ASK_MAX: Duration = Duration::from_secs(2);
 
-/// The pause before a member that has not followed a change yet is asked again.
+/// The pause before asking the members again when one of them has not caught up with a change.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Returns the members' reports by id, the last hour, and the judgement.
+/// Returns the members' reports by id, the activity of the last hour, and the diagnosis.
 pub(in crate::api) fn overview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!(examine(call.api, ReportRequest::default()).0)))
 }
 
-/// Returns only the judgement. Its status is 200 whatever it says.
+/// Returns only the diagnosis. The HTTP status is 200 even if there are problems.
 pub(in crate::api) fn doctor(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!(examine_settled(call.api).0.doctor)))
 }
@@ -47,7 +49,7 @@ pub(in crate::api) fn findings(api: &Api) -> Vec<ListedFinding> {
     examine_settled(api).1
 }
 
-/// Returns the judgement of `/doctor` and its findings, without waiting for the cluster to settle.
+/// Returns the diagnosis of `/doctor` and its findings, without waiting for the cluster to settle.
 pub(super) fn examine_for_scrape(api: &Api) -> (Judgement, Vec<ListedFinding>) {
     let (overview, findings) = examine(api, ReportRequest { is_scrape: true });
     (overview.doctor, findings)
@@ -65,7 +67,8 @@ fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) 
     let all: Vec<&Member> = cluster.members.values().collect();
     let nodes = members::probe(api, &all, &cluster, ASK_MAX);
     let reachable = members::reachable(&all, &nodes);
-    // For its report, a follower tests its folders. Its settings then have the result.
+    // Fetch the reports before the settings. A follower tests its backup directories for its
+    // report, and its settings then include the result.
     let asked = if request.is_scrape { &reachable } else { &all };
     let mut overview = reports(api, &cluster, asked, request);
     let settings = if request.is_scrape {
@@ -79,7 +82,8 @@ fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) 
     (overview, found)
 }
 
-/// Gives the members a moment to follow a change of the settings or of the leader.
+/// Repeats `ask` until its result is settled or `ASK_MAX` has passed, which gives the members time
+/// to catch up with a change of settings or leader.
 fn settled<T>(ask: impl Fn() -> T, is_settled: fn(&T) -> bool) -> T {
     let began = Instant::now();
     loop {
@@ -91,7 +95,8 @@ fn settled<T>(ask: impl Fn() -> T, is_settled: fn(&T) -> bool) -> T {
     }
 }
 
-/// A new leader needs about a second to read its targets and to open their archives.
+/// Returns false for the findings that may be transient, because a new leader needs about a second
+/// to read its backup targets and open their archives.
 fn is_definite(kind: FindingKind) -> bool {
     !matches!(kind, FindingKind::Unknown | FindingKind::ArchiveStarting)
 }
@@ -133,7 +138,7 @@ fn ask(api: &Api, member: &Member, leads: bool, request: ReportRequest) -> Value
         Err(why) => why.to_string(),
     };
     let mut report = json!({ "unknown": why });
-    // A leader before 0.3.0 tells only this much.
+    // A leader before release 0.3.0 has no `overview` call, and reports only these two fields.
     if leads
         && !request.is_scrape
         && let Ok(old) = api.ask(address, "backups", &json!({}))

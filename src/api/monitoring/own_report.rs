@@ -1,4 +1,8 @@
-//! What this node says of itself, for `/overview`, `/doctor` and `/metrics` on any member.
+//! Builds this node's report on its own health: readiness, disk, clock, configuration errors and
+//! findings (diagnosed problems and notes).
+//!
+//! A member that serves `/overview`, `/doctor` or `/metrics` collects this report from all members,
+//! with the node-to-node call `/node/overview`.
 
 use std::net::Ipv4Addr;
 
@@ -17,15 +21,17 @@ use crate::settings::Setting;
 use crate::util::advice::advice;
 use crate::{cdc, os};
 
-/// The body of `/node/overview`. Release 0.6.0 ignores it, and always checks its targets.
+/// The request body of `/node/overview`. Release 0.6.0 ignores it, and always checks its backup
+/// targets.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ReportRequest {
-    /// Scrapes are frequent, so they get the result of each target's last check.
+    /// Whether the report is for `/metrics`. Scrapes are frequent, so they get the result of each
+    /// backup target's last check instead of starting a new one.
     pub(super) is_scrape: bool,
 }
 
-/// Answers `/node/overview`.
+/// Handles `/node/overview`.
 pub(crate) fn answer_overview(api: &Api, question: &Value) -> Value {
     own_report(api, ReportRequest::deserialize(question).unwrap_or_default())
 }
@@ -86,12 +92,15 @@ fn report(api: &Api) -> Value {
         ..MemberReport::default()
     };
     let mut report = json!(report);
-    // What another node knows of the targets dates from the time when it led.
+    // Only the leader reports on the backup targets, because a follower's information dates from
+    // when it last led.
     report["backups"] = json!(if leads { backups.map(Board::overview) } else { None });
     report["cdc"] = section(api, "cdc");
     report
 }
 
+/// Returns the findings that only this node can detect, because they concern its host or its
+/// configuration.
 fn box_findings(api: &Api) -> Vec<Finding> {
     let mut all = api.node.directory_findings();
     all.extend(api.node.monitor().removed_box());
@@ -108,6 +117,7 @@ fn box_findings(api: &Api) -> Vec<Finding> {
     all
 }
 
+/// Returns a finding if secrets are sent to other members unencrypted.
 fn cleartext(api: &Api) -> Option<Finding> {
     api.check_secret_transit().err()?;
     let targets = ClusterTarget::all_in(&api.node.cluster_state().get());
@@ -135,7 +145,7 @@ fn is_open(api: &Api) -> bool {
         && !is_loopback(&api.settings.http_bind_address)
 }
 
-/// Says which files and targets are not in effect on this node.
+/// Describes the configuration files and backup targets that are not in effect on this node.
 fn file_errors(api: &Api) -> Vec<String> {
     let (pending, board) = (section(api, "restart_needed"), api.settings.backups.as_ref());
     let of_backups = board.map(Board::status).unwrap_or_default();

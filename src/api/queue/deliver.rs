@@ -50,7 +50,7 @@ pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<Fail
     errors.enumerate().filter_map(failure).collect()
 }
 
-/// Why a batch is not known to be written.
+/// The reason why a batch is not known to be written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BatchWriteError {
     /// Not written. A retry is safe.
@@ -70,12 +70,13 @@ pub(super) struct BatchSender {
     pub(super) users: Arc<Users>,
     pub(super) apply_timeout: Duration,
     pub(super) is_transaction: bool,
-    /// This box's limit for a statement. A remote leader applies its own.
+    /// This node's time limit for a statement. A remote leader applies its own limit.
     pub(super) write_time_max: Option<Duration>,
 }
 
 impl BatchSender {
-    /// Writes a batch and returns its failed statements in order. `payload` is what the log keeps.
+    /// Writes a batch, and returns its failed statements in order. `payload` is the JSON that is
+    /// stored in the log entry.
     pub(super) fn write(
         &self,
         statements: Vec<Statement>,
@@ -113,7 +114,8 @@ impl BatchSender {
         let answer = stats::timed_write(|| {
             node.execute_by(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
         });
-        // The clients of the batch have their responses, so only the log can warn.
+        // The clients of the batch already have their responses, so the warnings can only be
+        // logged.
         warnings::announce_all(report.state().warnings);
         work.finish().map_err(|why| BatchWriteError::Lost(status_of(ErrorCode::Killed), why))?;
         let answer = answer.map_err(|error| match error {

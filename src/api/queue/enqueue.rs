@@ -1,4 +1,6 @@
-//! The handler for `/db/execute?queue`.
+//! The handler for `/db/execute?queue`, which puts a write into the node's queue and acknowledges
+//! it before it is written. Also has the functions that flush that queue on demand, for a backup, a
+//! revert or a restart.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,23 +26,27 @@ use crate::node::past_terms;
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// How long a member waits for its queue on behalf of the leader, which can ask again.
+/// How long a flush waits for the queue. The leader can repeat its request if that is not enough.
 pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);
 
-/// How long a drained queue stays closed if the restart does not come. The others drain meanwhile.
+/// How long a drained queue stays closed if the expected restart does not happen. It allows the
+/// other members to drain their queues meanwhile.
 const CLOSED_MAX: Duration = Duration::from_secs(30);
 
 impl Api {
-    /// Closes the queue before a restart, and writes all of it. False if that takes too long.
+    /// Closes the queue before a restart, and writes everything in it. Returns false if that takes
+    /// too long.
     pub(crate) fn drain_queue(&self) -> bool {
         let began = Instant::now();
         *os::lock(&self.queue.shared.closed_until) = Some(began + CLOSED_MAX);
-        // A write that is already counted may enter the queue behind a flush.
+        // Repeat, because a write that is already counted may enter the queue after a flush.
         while self.queue.unwritten() > 0 && began.elapsed() < FLUSH_MAX && self.flush_queue() {}
         self.queue.unwritten() == 0
     }
 
-    /// Answers the call `flush`. Its question names, by node id, the losses that a sync has reported.
+    /// Handles the node-to-node call `flush`, which flushes the queue and reports any possible loss
+    /// of queued writes. If the request has `reported`, it instead acknowledges, by node id, the
+    /// losses that `/backups/sync` has reported to a user.
     pub(crate) fn answer_flush(&self, question: &Value) -> Value {
         let reported = &question["reported"];
         let is_flushed = reported.is_null() && self.flush_queue();
@@ -52,7 +58,8 @@ impl Api {
         json!({ "flushed": is_flushed, "loss": losses.unreported() })
     }
 
-    /// Writes what is queued now, without waiting for a full batch. False if that takes too long.
+    /// Writes everything that is queued now, without waiting for a full batch. Returns false if
+    /// that takes too long.
     pub(in crate::api) fn flush_queue(&self) -> bool {
         if self.queue.unwritten() == 0 {
             return true;
@@ -80,7 +87,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let waits = call.has(QueryFlag::Wait);
     let body = call.body()?;
     let is_empty = body.bytes.is_empty();
-    // Go writes a list that was never filled as `null`.
+    // Go clients encode a nil slice as `null`.
     let is_null = body.bytes.trim_ascii() == b"null";
     let body = body.reserve_for_parsing(body::BodyFormat::Json, &call.memory_timeout(), true)?;
     let submission = match body::parse_json(body, &call.api.settings.limits) {
@@ -113,6 +120,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     reply
 }
 
+/// Puts the request into the queue and, with `wait`, waits for its outcome.
 fn put(
     call: &RouteCall<'_, '_>,
     submission: Submission,

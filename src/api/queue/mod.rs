@@ -1,19 +1,21 @@
-//! Queued writes: `/db/execute?queue` responds at once, and a thread writes the requests in
-//! batches.
+//! Queued writes: `/db/execute?queue` responds immediately, and the thread `queue` writes the
+//! requests in batches.
 //!
-//! Requests are written in the order accepted. A batch closes at a statement count or a timeout and
-//! becomes one log entry. It stays within the limits of a single request, or else the leader or the
-//! log would always reject it.
+//! Requests are written in the order in which they were accepted. A batch closes at a statement
+//! count or a timeout, and becomes one log entry. It stays within the limits of a single request,
+//! because the leader or the log would otherwise always reject it.
 //!
 //! A batch that cannot be proposed is retried until the leader rejects it permanently, the node
 //! stops, or `-write-queue-retry` is used up. A batch with an unknown outcome is never retried. A
-//! crash loses writes not yet in the log. A restart in place, as for a takeover, hands them on to
-//! the new process.
+//! crash loses the writes that are not yet in the log. When the process restarts itself, as it does
+//! for a takeover (a manual failover), it passes those writes to the new process.
 //!
 //! A follower forwards each batch with its requests' credentials, so different credentials start a
-//! new batch. A request that would affect others, as with `BEGIN` or `PRAGMA`, gets its own batch.
+//! new batch. A request that would affect others, such as one with `BEGIN` or `PRAGMA`, gets its
+//! own batch.
 //!
-//! The request's thread parses the statements. The batch payload is the requests' JSON, joined.
+//! The request's own thread parses the statements (`enqueue`). `pending` joins the requests' JSON
+//! into the batch payload, and `deliver` makes one attempt to write it.
 
 mod deliver;
 mod enqueue;
@@ -51,7 +53,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS_WHEN_STOPPING: u32 = 3;
 /// How long after a successful write the queue assumes that there is still a leader.
 const LEADER_MEMORY: Duration = Duration::from_secs(1);
-/// The least time between two warnings of failed statements. One a batch would flood the log.
+/// The minimum time between two warnings about failed statements. One warning per batch would flood
+/// the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How writes are queued.
@@ -88,29 +91,29 @@ struct QueueState {
     /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
-    /// New writes are refused until then.
+    /// New writes are refused until this time.
     closed_until: Mutex<Option<Instant>>,
     retries_max: AtomicU64,
-    /// The batches for the next process, once it is known that there is one.
+    /// The batches to pass to the next process. It is initialised only once a restart is certain.
     handed_on: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
-    /// Statements that were accepted, and are neither written nor given up.
+    /// The number of statements that have been accepted, but neither written nor abandoned yet.
     unwritten: AtomicU64,
     losses: Mutex<QueueLosses>,
-    /// The batches that the local past could not keep.
+    /// The number of written batches that could not be recorded in the undo log.
     unkept: AtomicU64,
 }
 
-/// A batch that is not written yet.
+/// A batch that has not been written yet, in the form in which it is passed to the next process.
 #[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct UnwrittenBatch {
     credentials: Option<String>,
-    /// The name for the query log.
+    /// The sender's name, for the query log.
     sender: Option<String>,
     payload: String,
 }
 
 enum QueueMessage {
-    /// The batches of the process before. They come first.
+    /// The unwritten batches of the previous process, which are written first.
     Inherited(Vec<UnwrittenBatch>),
     Write(WriteQueueItem),
     /// Ends the thread after all earlier messages are written.
@@ -162,12 +165,14 @@ impl QueueThread {
         self
     }
 
-    /// Queues the batches that [`Self::end`] has returned. No client may be served before.
+    /// Queues the batches that [`Self::end`] returned in the previous process. Must be called
+    /// before any client is served.
     pub(crate) fn inherit(&self, batches: Vec<UnwrittenBatch>) {
         self.messages.send(QueueMessage::Inherited(batches)).ok();
     }
 
-    /// Like [`Self::stop`]. Before a restart, returns the batches that cannot be written now.
+    /// Like [`Self::stop`]. If `restarts`, returns the batches that cannot be written now, for the
+    /// next process.
     pub(crate) fn end(self, restarts: bool) -> Vec<UnwrittenBatch> {
         let shared = Arc::clone(&self.shared);
         let batches = restarts.then(|| shared.handed_on.get_or_init(Mutex::default));
@@ -213,7 +218,7 @@ struct QueueWriter {
     limits: Limits,
     messages: Receiver<QueueMessage>,
     shared: Arc<QueueState>,
-    /// How many statements have failed, and when the log last said so.
+    /// The number of statements that have failed, and the time of the last warning about them.
     failed: Cell<(usize, Option<Instant>)>,
 }
 
@@ -262,8 +267,8 @@ impl QueueWriter {
         }
     }
 
-    /// Adds requests until the batch is full, times out, or cannot take the next one. Returns that
-    /// one, and whether the queue is stopping.
+    /// Adds requests until the batch is full, times out, or cannot accept the next request. Returns
+    /// that request, if any, and whether the queue is stopping.
     fn collect(&self, pending: &mut QueuedBatch) -> (Option<WriteQueueItem>, bool) {
         let deadline = Instant::now() + self.settings.timeout;
         while !pending.is_alone && pending.statements.len() < self.settings.batch_size {
@@ -297,7 +302,8 @@ impl QueueWriter {
         let number = statements.len() as u64;
         let result = self.write(statements, &pending.payload, pending.credentials.as_deref());
         match &result {
-            // Nothing was written, and one request must not cost the others their writes.
+            // The batch was too large and nothing was written. Retry each request separately, so
+            // that one request does not make the others fail.
             Err(QueuedWriteError::Lost(413, _)) if pending.requests.len() > 1 => {
                 return pending.one_by_one(|alone| self.flush(alone));
             }
@@ -314,7 +320,8 @@ impl QueueWriter {
             }
             Err(unwritten) => log::error!("{number} queued statements: {}", unwritten.why()),
         }
-        // A client that waits learns the outcome itself.
+        // A waiting client is told the outcome, so only requests that were already acknowledged
+        // count as lost.
         let is_acknowledged = pending.requests.iter().any(|(_, is_awaited)| !is_awaited);
         let shares_fate = self.settings.transaction && pending.requests.len() > 1;
         if is_acknowledged && !result.as_ref().is_ok_and(|failed| failed.is_empty() || !shares_fate)
@@ -324,7 +331,7 @@ impl QueueWriter {
         pending.notify_waiters(&result, self.settings.transaction);
     }
 
-    /// Gives up the request with the killed statement, and writes the others.
+    /// Abandons the request that contains the killed statement, and writes the others.
     fn flush_without_killed(&self, pending: QueuedBatch, killed: &QueuedWriteError) {
         let (position, mut end) = (killed_position(killed.why()), 0);
         pending.one_by_one(|alone| {
@@ -341,14 +348,16 @@ impl QueueWriter {
         });
     }
 
-    /// A batch that goes to the next process is not lost.
+    /// Records that acknowledged writes may be lost, unless they are being passed to the next
+    /// process.
     fn note_loss(&self) {
         if self.shared.handed_on.get().is_none_or(|batches| os::lock(batches).is_empty()) {
             os::lock(&self.shared.losses).note_loss();
         }
     }
 
-    /// A client that does not wait has only the log to learn of a failure.
+    /// Logs failed statements, because a client that does not wait has no other way to learn of
+    /// them.
     fn warn_of(&self, failures: &[FailedStatement]) {
         let Some(FailedStatement { why, .. }) = failures.first() else { return };
         let (before, mut warned) = self.failed.get();
@@ -372,7 +381,8 @@ impl QueueWriter {
     ) -> Result<Vec<FailedStatement>, QueuedWriteError> {
         let (mut attempts_left, mut retries) = (ATTEMPTS_WHEN_STOPPING, 0);
         loop {
-            // No batch may overtake one that is handed on.
+            // Once one batch has been set aside for the next process, all later batches must be
+            // too, to keep their order.
             if let Some(mut batches) = self.shared.handed_on.get().map(os::lock)
                 && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
             {

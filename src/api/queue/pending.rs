@@ -22,7 +22,7 @@ pub(super) struct WriteQueueItem {
     /// The request's `Authorization`.
     pub(super) credentials: Option<String>,
     pub(super) sender: SqlSender,
-    /// Empty if the client has sent none.
+    /// The id by which the client identifies itself in the history, or empty if it has sent none.
     pub(super) mark: String,
     /// Whether the request needs its own batch.
     pub(super) is_alone: bool,
@@ -52,7 +52,7 @@ fn is_temporary(sql: &str) -> bool {
     })
 }
 
-/// Why a queued request was not confirmed as fully written.
+/// The reason why a queued request was not confirmed as fully written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum QueuedWriteError {
     /// It may have been written.
@@ -124,7 +124,7 @@ pub(super) struct QueuedBatch {
     pub(super) waiters: Vec<QueueWaiter>,
     /// For each request: its range in `payload`, and whether its client waits.
     pub(super) requests: Vec<(Range<usize>, bool)>,
-    /// The mark of each request that has statements, with commas between them.
+    /// The caller id of each request that has statements, separated by commas.
     pub(super) marks: String,
     pub(super) has_mark: bool,
     /// Whether the batch holds a request that must run alone.
@@ -139,7 +139,8 @@ impl QueuedBatch {
         // The separator replaces the item's first bracket.
         let separator = if self.payload.is_empty() { 0 } else { REQUEST_SEPARATOR.len() - 1 };
         let bytes = (self.payload.len() + separator + payload.len()) as u64;
-        // The history does not show a request behind the part of a batch that the log keeps.
+        // The log keeps only a prefix of a batch's JSON, and the history cannot show a request
+        // beyond it. A batch with caller ids must therefore stay within that prefix.
         let keeps_marks = !self.has_mark && item.mark.is_empty()
             || self.marks.len() + item.mark.len() < MARKS_BYTES_MAX
                 && bytes <= Asked::JSON_BYTES_MAX as u64;
@@ -177,14 +178,14 @@ impl QueuedBatch {
         self.held.push(item.submission.held);
     }
 
-    /// Ends the payload, which then takes no further request.
+    /// Completes the payload, after which no request can be added.
     pub(super) fn close(&mut self) {
         self.payload.push(b']');
         let marks = self.has_mark.then(|| self.marks.clone());
         WriteSender { name: None, marks }.append_to(&mut self.payload);
     }
 
-    /// Passes each request to `flush` as a batch of its own.
+    /// Passes each request to `flush` as a separate batch.
     pub(super) fn one_by_one(self, mut flush: impl FnMut(Self)) {
         let (mut waiters, mut marks) = (self.waiters.into_iter(), self.marks.split(','));
         for (place, is_awaited) in self.requests {

@@ -1,4 +1,6 @@
-//! Puts a request into the list of running work, and tells its client if it is killed.
+//! Registers a request in the node's list of running work, so that `/ps` shows it and `/kill` can
+//! cancel it. The client of a killed request gets an error, or a reset connection if the response
+//! has already begun.
 
 use std::io::{self, Read as _};
 
@@ -13,7 +15,7 @@ use crate::util::error_code::{QUEUED_HEADER, TAG_HEADER};
 use crate::util::streams::FnReader;
 
 impl RouteCall<'_, '_> {
-    /// Lists the work of a request that was admitted with this permission.
+    /// Registers the work of a request that was authorised with `permission`.
     pub(in crate::api) fn begin_work(&self, kind: WorkKind, permission: Permission) -> ListedWork {
         self.begin_work_with(kind, Needed::All(&[permission]))
     }
@@ -26,7 +28,7 @@ impl RouteCall<'_, '_> {
         work
     }
 
-    /// Whether the request is a batch from the queue of a follower.
+    /// Whether the request is a batch of queued writes that a follower has forwarded.
     pub(in crate::api) fn is_forwarded_batch(&self) -> bool {
         self.params.origin == RequestOrigin::Node && self.request.header(QUEUED_HEADER).is_some()
     }
@@ -36,7 +38,8 @@ impl RouteCall<'_, '_> {
         self.node.running().begin_request(kind, WorkClient { tag: tag(self.request), ..client })
     }
 
-    /// Lists all of a request, until its response is sent.
+    /// Runs a handler, and keeps the whole request in the list of running work until its response
+    /// has been sent.
     pub(in crate::api) fn run_listed(
         &mut self,
         kind: WorkKind,
@@ -69,6 +72,7 @@ impl RouteCall<'_, '_> {
     }
 }
 
+/// Returns the tag that the client has attached to the request in order to kill it later.
 pub(in crate::api) fn tag(request: &Request<'_>) -> Option<u64> {
     parse_tag(request.header(TAG_HEADER)?)
 }

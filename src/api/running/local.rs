@@ -1,4 +1,8 @@
-//! What one node shows and kills for a user. It checks the user itself, also for another node.
+//! Lists and kills this node's running work on behalf of a user, for `/ps` and `/kill`.
+//!
+//! A node checks the user's credentials itself, even if the request comes from another member
+//! through `/node/work`. A user without the permission `kill` has access only to their own work and
+//! to anonymous work.
 
 use std::time::Duration;
 
@@ -14,10 +18,11 @@ use crate::findings::{Finding, FindingKind};
 use crate::http::{Reply, Request};
 use crate::os;
 
-/// Work is a finding once it has held up writes this long. No ordinary write comes near it.
+/// Work that has blocked writes for this long is reported by `doctor`. No ordinary write takes
+/// nearly as long.
 const BLOCKING_MAX: Duration = Duration::from_secs(2);
 
-/// The body of `/node/work`.
+/// The request body of `/node/work`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum WorkQuestion {
@@ -26,19 +31,21 @@ pub(super) enum WorkQuestion {
     KillTag(u64),
 }
 
-/// A node's answer to it.
+/// The response body of `/node/work`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct WorkAnswer {
     pub(super) work: Vec<WorkRow>,
+    /// A sentence that describes the work that is blocking writes, if any.
     pub(super) in_the_way: Option<String>,
-    /// `None` if the id or the tag is not of this node.
+    /// The result of a kill. `None` if the id or the tag does not belong to this node.
     pub(super) outcome: Option<KillOutcome>,
 }
 
-/// Whose work a caller may see and end.
+/// The work that a caller may see and kill.
 pub(super) enum WorkAccess {
     All,
+    /// Only the work of the user with this name, and anonymous work.
     Own(Option<String>),
 }
 
@@ -51,7 +58,7 @@ impl WorkAccess {
 }
 
 impl Api {
-    /// Answers `/node/work`, which comes with the credentials of a client.
+    /// Handles `/node/work`, which carries the credentials of the original client.
     pub(crate) fn answer_work(&self, question: &Value, request: &Request<'_>) -> Reply {
         let Ok(question) = WorkQuestion::deserialize(question) else { return reply::empty(400) };
         match self.authorize(request, OWN_WORK).and_then(|()| self.work_access(request)) {
@@ -104,7 +111,8 @@ impl Api {
         answer
     }
 
-    /// A transaction that waits for its client is no finding while nobody waits for it.
+    /// Returns a finding for `doctor` if some work has been blocking writes for a long time. An
+    /// idle transaction is not reported while no other write is waiting for it.
     pub(in crate::api) fn blocked_writes(&self) -> Option<Finding> {
         let blocker = self.node.running().blocker().filter(|it| it.time >= BLOCKING_MAX)?;
         let is_harmless = blocker.waiting == 0 && blocker.work.facts().phase != WorkPhase::Writing;

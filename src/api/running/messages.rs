@@ -1,4 +1,4 @@
-//! The responses of `/ps` and `/kill`.
+//! The JSON response bodies of `/ps` and `/kill`, which list and cancel running work.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde_json::{Map, Value};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WorkList {
-    /// The oldest first.
+    /// The running work, oldest first.
     pub(crate) work: Vec<WorkRow>,
-    /// A sentence about the work that holds up writes.
+    /// A sentence that describes the work that is blocking writes, if any.
     pub(crate) in_the_way: Option<String>,
     pub(crate) leader: Option<String>,
-    /// By node id, why a member's work is missing.
+    /// For each member whose work is missing from the list, the reason.
     pub(crate) unknown: BTreeMap<String, String>,
 }
 
@@ -33,7 +33,8 @@ pub(crate) struct WorkRow {
     pub(crate) blocks_writes: bool,
     pub(crate) sql: String,
     pub(crate) detail: String,
-    /// The fields of a later release, which other members and `--json` pass on.
+    /// Fields from a later release, which are preserved so that other members and `--json` can pass
+    /// them on.
     #[serde(flatten)]
     pub(crate) others: Map<String, Value>,
 }

@@ -1,13 +1,16 @@
-//! The running work of the cluster, over HTTP.
+//! The HTTP side of `quorlite ps` and `quorlite kill`, which list and cancel running work.
+//!
+//! Each node keeps a list of its running work, such as reads, writes and backups. A node that
+//! receives `/ps` or `/kill` queries all members, so the client sees the whole cluster.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `listing` | puts a request into its node's list |
-//! | `owner` | whose work it is |
-//! | `local` | what one node shows and kills for a user |
-//! | `messages` | the responses of `/ps` and `/kill` |
-//! | `routes` | `/ps` and `/kill`, which ask all members |
-//! | `stopping` | ends what holds up the queue of a stopping node |
+//! | `listing` | registers a request in its node's list |
+//! | `owner` | determines the user to whom work belongs |
+//! | `local` | lists and kills one node's work on behalf of a user |
+//! | `messages` | the response bodies of `/ps` and `/kill` |
+//! | `routes` | `/ps` and `/kill`, which query all members |
+//! | `stopping` | kills work that blocks the write queue during shutdown |
 
 pub(super) mod listing;
 pub(super) mod local;

@@ -1,11 +1,14 @@
-//! Finds whose work a request or a queued batch is.
+//! Determines the user to whom a request or a batch of queued writes belongs, for the list of
+//! running work.
 
 use std::net::Ipv4Addr;
 
 use crate::auth::{Credentials, Needed, Users, Verdict};
 use crate::db::running::WorkClient;
 
-/// The sender of an admitted request with this `Authorization`.
+/// Identifies the sender of an already authorised request from its `Authorization` header. The name
+/// counts as verified only if an anonymous caller would have been refused, because otherwise the
+/// password need not have been checked.
 pub(in crate::api) fn work_client(
     users: &Users,
     given: Option<&str>,

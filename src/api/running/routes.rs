@@ -1,6 +1,8 @@
-//! `/ps` and `/kill`. They ask all members at once, and need no leader.
+//! `/ps` and `/kill`: list and cancel running work anywhere in the cluster.
 //!
-//! They are not forwarded, because waiting writes may take all places for forwarded requests.
+//! The node that receives the request queries all members in parallel, so no leader is needed. The
+//! requests are not forwarded to the leader, because blocked writes may occupy all slots for
+//! forwarded requests.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,18 +22,19 @@ use crate::db::running::{KillOutcome, WorkId};
 use crate::os;
 use crate::util::sort;
 
-/// How long a frozen member delays the list.
+/// The longest time for which an unresponsive member delays the list.
 const LIST_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Only a kill that no other member has answered waits so long.
+/// The timeout for a kill. It is reached only if none of the responding members has the work.
 const KILL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const NO_ID: &str =
     "nothing was ended: give an id such as 3fa9c41e-17. To list them, run: quorlite ps";
 
-/// A leader that is merely busy answers at once, and a frozen one must not delay an error for long.
+/// The timeout for asking what blocks a write. A leader that is merely busy responds immediately,
+/// and a frozen leader must not delay the error for long.
 const BLOCKER_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The id of a member, and its answer.
+/// The id of a member, and its response.
 type MemberWork = (String, Result<WorkAnswer, NodeCallError>);
 
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -98,7 +101,8 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 impl RouteCall<'_, '_> {
-    /// Adds what is in the way to the error of a request that the leader has not answered in time.
+    /// Appends a description of the blocking work to the error of a request that the leader did not
+    /// answer in time.
     pub(in crate::api) fn with_blocker(&self, mut error: String) -> String {
         let answers = ask_others(self, &WorkQuestion::List, BLOCKER_WAIT_MAX);
         let found = answers.iter().find_map(|(_, answer)| answer.ok()?.in_the_way);
@@ -107,7 +111,8 @@ impl RouteCall<'_, '_> {
     }
 }
 
-/// The answers come as they arrive, so the caller need not wait for a dead member.
+/// Sends `query` to all other members in parallel. The channel yields the responses as they arrive,
+/// so the caller need not wait for a dead member.
 fn ask_others(
     call: &RouteCall<'_, '_>,
     question: &WorkQuestion,
@@ -137,7 +142,7 @@ fn ask_others(
     answers
 }
 
-/// An older release refuses a question that it does not know.
+/// Whether the member runs an older release, which refuses a call that it does not know.
 fn is_too_old(error: &NodeCallError) -> bool {
     matches!(error, NodeCallError::Status(404 | 409))
 }

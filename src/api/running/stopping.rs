@@ -1,4 +1,8 @@
-//! Lets a stopping node write its queue. Its listener is closed, so nobody else can end a runaway.
+//! Lets a node that is shutting down flush its queue of acknowledged writes, by killing any
+//! long-running work that blocks them.
+//!
+//! The node must do this itself, because its listener is already closed and an operator can no
+//! longer send `/kill`.
 
 use std::time::Duration;
 
@@ -8,13 +12,14 @@ use crate::api::Api;
 use crate::db::running::QUEUED;
 use crate::os;
 
-/// No ordinary write takes so long, even on a slow card.
+/// Work that blocks writes for this long is killed. No ordinary write takes as long, even on a slow
+/// SD card.
 const BLOCKING_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 impl Api {
-    /// Runs `flush`, and kills what keeps the queued writes waiting. Those are acknowledged, and
-    /// the stop would end the other work anyway.
+    /// Runs `flush`, and meanwhile kills any work that keeps the queued writes waiting. The queued
+    /// writes have been acknowledged, whereas the shutdown would end the other work anyway.
     pub(crate) fn kill_blockers_during<T>(&self, flush: impl FnOnce() -> T) -> T {
         let (node, (_flushing, ended)) = (self.node.clone(), crossbeam_channel::bounded::<()>(0));
         let watch = move || {

@@ -1,6 +1,8 @@
-//! `/accepted`: the owner accepts a finding of `doctor`, or takes that back.
+//! `/accepted`: lets the operator accept a finding (a problem or note) of `doctor`, which silences
+//! it, or withdraw that acceptance.
 //!
-//! Only a finding that is true now can be accepted, so nobody silences a risk unseen.
+//! Only a finding that currently exists can be accepted, so that a risk cannot be silenced before
+//! anyone has seen it.
 
 use serde::Deserialize;
 use serde_json::json;

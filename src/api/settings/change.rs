@@ -1,9 +1,15 @@
-//! What all routes share that change the cluster's settings.
+//! The steps that are common to all routes that change the cluster state (the replicated users,
+//! backup targets and settings): parse the request, authorise it, forward it to the leader, and
+//! commit the change.
 //!
-//! A change needs a user with the permission `settings`. Where everybody has that permission, as on
-//! an open node, a caller without a login must be on a member's own box. The node that the client
-//! has called judges that. Anybody may reach the Raft address, so the leader believes no header: it
-//! asks that member whether it is forwarding this very request.
+//! A change needs a user with the permission `settings`. If anonymous callers have that permission,
+//! as on a node without users, a caller without a login must also be on the host of a member. Only
+//! the node that the client has called can check that.
+//!
+//! The leader cannot trust a header that claims this, because anybody may be able to reach its Raft
+//! address. The forwarding member therefore records a *ticket*, which is a digest of the request,
+//! for as long as it forwards the request. The leader computes the same digest and calls that
+//! member back to confirm it.
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use sha2::{Digest as _, Sha256};
@@ -19,7 +25,8 @@ use crate::settings::calls::SettingsQuestion;
 use crate::settings::{ClusterState, STATE_BYTES_MAX};
 use crate::util::hex;
 
-/// A random name, a blank, and the id of the forwarding member in hex digits.
+/// The header of a forwarded request. Its value is a random string, a space, and the hex-encoded id
+/// of the forwarding member.
 const TICKET: &str = "X-QUORLITE-TICKET";
 
 const ONLY_FROM_BOX: &str = "nothing was changed: without a login, users and settings change only \
@@ -32,7 +39,8 @@ const UNCONFIRMED: &str = "nothing was changed: the leader cannot reach the memb
 const OLD_LEADER: &str =
     "nothing was changed: the leader's release is too old for this request. Upgrade the leader";
 
-/// Parses a body. An empty one counts as `{}`. An error quotes no value, which may be a secret.
+/// Parses a JSON body, treating an empty body as `{}`. The error never quotes a value, because that
+/// may be a secret.
 pub(super) fn parse_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|it| bad_json(&it))
 }
@@ -48,14 +56,14 @@ fn bad_json(error: &serde_json::Error) -> ApiError {
 }
 
 impl RouteCall<'_, '_> {
-    /// Checks that the caller may change settings, and returns the JSON of the request. On a
-    /// follower, it ends the route with the leader's response.
+    /// Parses the JSON body, and checks that the caller may change settings. On a follower,
+    /// forwards the request and returns the leader's response as `Err`.
     pub(super) fn settings_request<T: DeserializeOwned>(&mut self) -> Result<T, EarlyReturn> {
         self.secret_settings_request(|_| false)
     }
 
-    /// Like [`Self::settings_request`]. A request that `needs_privacy` goes to other nodes only
-    /// over TLS or loopback.
+    /// Like [`Self::settings_request`], but a request for which `needs_privacy` is true is refused
+    /// unless the members communicate over TLS or loopback.
     pub(super) fn secret_settings_request<T: DeserializeOwned>(
         &mut self,
         needs_privacy: fn(&T) -> bool,
@@ -69,7 +77,8 @@ impl RouteCall<'_, '_> {
         Ok(request)
     }
 
-    /// Goes on if the caller may change settings and this node leads.
+    /// Returns `Ok` if the caller may change settings and this node is the leader. Otherwise `Err`
+    /// holds the refusal, or the leader's response to the forwarded request.
     pub(super) fn forward_settings(&mut self, body: &[u8]) -> Result<(), EarlyReturn> {
         let is_client = self.params.origin == RequestOrigin::Client;
         let is_from_box = is_client && self.request.is_from_this_machine();
@@ -98,13 +107,15 @@ impl RouteCall<'_, '_> {
         self.api.all_users.grants_by_name(&caller, self.request.peer.ip(), SETTINGS)
     }
 
-    /// A digest of the header and of all that the request asks for.
+    /// Computes the request's ticket: a digest of the ticket header, method, path and body.
     fn ticket(&self, body: &[u8]) -> String {
         let header = self.request.header(TICKET).unwrap_or_default();
         let head = format!("{header}\n{} {}\n", self.request.method, self.request.path);
         hex::encode(&Sha256::new_with_prefix(head).chain_update(body).finalize())
     }
 
+    /// Asks the member specified in the ticket header to confirm that it is forwarding this
+    /// request.
     fn check_ticket(&self, body: &[u8]) -> Result<(), ApiError> {
         let refusal = || ApiError::Text(403, ONLY_FROM_BOX.to_owned());
         let id = self.request.header(TICKET).and_then(|it| hex::decode(it.split_once(' ')?.1));
@@ -115,7 +126,7 @@ impl RouteCall<'_, '_> {
         }
     }
 
-    /// Changes the cluster state in one entry. `edit` may run several times.
+    /// Changes the cluster state with one log entry. `edit` may run several times.
     pub(in crate::api) fn change_state<T>(
         &self,
         edit: impl FnMut(&mut ClusterState) -> Result<T, ApiError>,
@@ -128,7 +139,8 @@ impl RouteCall<'_, '_> {
         let audit = self.audit.expect("only administrative routes change the cluster state");
         audit.verify_user(&self.api.all_users, self.request);
         let result = self.node.change_cluster_state(&audit.author(), &options, edit)?;
-        // The caller's next request may go to any member.
+        // Wait for all members to apply the change, because the caller's next request may go to any
+        // of them.
         let version = self.node.cluster_state().get().version();
         self.api.ask_about_settings::<IgnoredAny>(&SettingsQuestion::Version { version });
         Ok(result)

@@ -1,6 +1,9 @@
-//! `/db/archive/forget`: all members remove their local past.
+//! `/db/archive/forget`: makes all members delete their undo log (the local record of earlier
+//! database states).
 //!
-//! The order is a record of the cluster state, so a member that is off follows it when it is back.
+//! The command is stored as a record in the replicated cluster state, so a member that is down
+//! carries it out when it returns. The response lists the other locations in which old data may
+//! remain; those are the `IN_*` texts below.
 
 use serde::Deserialize;
 use serde_json::json;

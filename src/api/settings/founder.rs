@@ -1,7 +1,10 @@
-//! Gives the cluster the targets and flags of the box of `init`, and keeps those copies current.
+//! Copies the backup targets and flags of the *founder* (the host on which `init` was run) into the
+//! replicated cluster state, and keeps those copies up to date.
 //!
-//! That box is the *founder*. It never uses a copy, so its file and flags count there at once. It
-//! sends a change to the leader with the call `founder`. What a command has touched stays.
+//! The other members use the copies. The founder never does, so a change to its file or flags takes
+//! effect there immediately. The founder then sends the change to the leader with the node-to-node
+//! call `founder`. A target or setting that an operator's command has changed since is no longer
+//! treated as a copy, and is left alone.
 
 use std::sync::Mutex;
 
@@ -19,7 +22,8 @@ use crate::os;
 use crate::settings::{ClusterState, ClusterValue, Record};
 use crate::util::advice::advice;
 
-/// Says that `init` has taken the first box's files in, so that no crash makes it do so again.
+/// A record in the cluster state which shows that `init` has copied the founder's configuration, so
+/// that a restart after a crash does not copy it again.
 #[derive(Serialize, Deserialize)]
 struct InitDone(bool);
 
@@ -30,15 +34,17 @@ impl Record for InitDone {
 #[derive(Default)]
 pub(in crate::api) struct FounderStatus {
     progress: Mutex<FounderProgress>,
-    /// Says which copies are outdated, and what to do.
+    /// A warning that lists the outdated copies and the commands that would fix them.
     pub(in crate::api) warning: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
 struct FounderProgress {
-    /// The versions of the box's targets and of the settings when the copies were last current.
+    /// The versions of this host's targets and of the cluster's settings at the time when the
+    /// copies were last found to be current.
     compared: Option<(u64, u64)>,
-    /// What a leader has last taken. A clone of this box must not cause changes without end.
+    /// The configuration that a leader last accepted. It is not sent again, so that a clone of this
+    /// host cannot cause an endless series of changes.
     sent: Value,
 }
 
@@ -74,7 +80,7 @@ impl BoxFiles {
         }
     }
 
-    /// The commands that would end the outdated copies.
+    /// Returns the commands with which an operator could correct the outdated copies.
     fn fixes(&self, state: &ClusterState) -> Vec<String> {
         let (mut wanted, mut fixes) = (state.clone(), Vec::new());
         self.update_copies(&mut wanted);
@@ -102,8 +108,9 @@ fn inherited_values(state: &ClusterState) -> Vec<String> {
 }
 
 impl Api {
-    /// Begins the cluster state with this box's targets and flags. Returns false if the caller must
-    /// try again later. The users stay in their file, so that an edit of it keeps working.
+    /// Initialises the cluster state with this host's targets and flags. Returns false if the
+    /// caller must try again later. The users are not copied, so that editing their file continues
+    /// to work.
     pub(crate) fn import_at_init(&self) -> bool {
         if !self.node.is_leader() || self.node.check_ready().is_err() {
             return false;
@@ -128,7 +135,7 @@ impl Api {
         })
     }
 
-    /// On the founder, brings the copies up to date. Returns a warning while that fails.
+    /// On the founder, brings the copies up to date. Returns a warning for as long as that fails.
     pub(crate) fn follow_founder(&self) -> Option<String> {
         if !self.node.setting_values().is_founder {
             return None;
@@ -150,7 +157,9 @@ impl Api {
         warning
     }
 
-    /// `None` while the file has an error. The backups report that, and go on as they were.
+    /// Sends the founder's configuration if the copies are outdated, and returns the manual fixes
+    /// that remain necessary. Returns `None` while the backup configuration file has an error; the
+    /// backup subsystem reports that error and continues unchanged.
     fn fixes_after_update(&self, progress: &mut FounderProgress) -> Option<Vec<String>> {
         let (board, state) = (self.settings.backups.as_ref()?, self.node.cluster_state().get());
         let versions = Some((board.version(), state.settings_version()));
@@ -176,7 +185,8 @@ impl Api {
         Some(fixes)
     }
 
-    /// The nodes of a set-up have TLS, so secrets may travel.
+    /// Sends the founder's configuration to the leader, and returns `None` on failure. It may
+    /// contain secrets, which is safe because the nodes of a cluster created by `init` use TLS.
     fn send_copy(&self, files: &Value) -> Option<()> {
         let applied = if self.node.is_leader() {
             self.take_copy(files)?
@@ -186,12 +196,13 @@ impl Api {
                 self.ask_within(&address, "founder", question, SETTINGS_ANSWER_MAX).ok()
             })?
         };
-        // The next comparison must see the change.
+        // Wait until this node has applied the change, so that the next comparison sees it.
         self.await_state(applied.as_u64()?);
         Some(())
     }
 
-    /// Answers the call `founder` with the new version of the state.
+    /// Handles the call `founder`. Returns the new version of the cluster state, or `None` on
+    /// failure.
     pub(crate) fn answer_founder(&self, question: &Value) -> Option<Value> {
         self.confirm_sender(question)?;
         self.take_copy(&question["files"])

@@ -1,8 +1,10 @@
-//! Takes one box's users, backup targets and flags into the cluster, in one entry.
+//! The route behind `quorlite settings import`: copies one host's users, backup targets and flags
+//! into the replicated cluster state, with one log entry.
 //!
-//! The called node reads its own files and sends them to the leader, so no member ever serves them.
-//! What the cluster has already stays, because an old file must not undo a command. Where that
-//! differs from the box, the import takes the rest and then fails.
+//! The node that the client calls reads its own files and sends their content to the leader, so
+//! there is no call with which a member would serve them. Existing records of the cluster state are
+//! never overwritten, because an old file must not undo an operator's command. If such a record
+//! differs from the host's version, the import adds everything else and then reports an error.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -26,13 +28,13 @@ use crate::settings::routes::{ImportReport, ImportRequest, ImportedRecord};
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
 use crate::util::advice::advice;
 
-/// What a box has that the cluster may have too.
+/// The part of a host's configuration that can be stored in the cluster state.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct BoxFiles {
     users: UsersImport,
     pub(super) targets: Vec<ClusterTarget>,
     pub(super) values: NamedValues,
-    /// A sentence for each thing that stays the box's.
+    /// One sentence for each item that stays local to the host.
     pub(super) warnings: Vec<String>,
 }
 
@@ -42,7 +44,8 @@ impl BoxFiles {
         let FileTargets { shared, mut unshared, notices, .. } =
             file.as_deref().map(FileTargets::read).transpose()?.unwrap_or_default();
         if let Some(board) = &api.settings.backups {
-            // The cluster must not get a change that this box holds back. `/status` shows an error.
+            // The cluster must not get a change that this host has not put into effect. A reload
+            // error can be ignored here, because `/status` shows it.
             board.reload().ok();
             board.held().map_or(Ok(()), |why| Err(TargetError::Held(why)))?;
         }
@@ -53,7 +56,7 @@ impl BoxFiles {
                 Err(why) => unshared.push(format!("{} stays this box's: {why}", target.place())),
             }
         }
-        // An import must not end the CDC of another box.
+        // Never import `off`, because that would stop the change data capture of another host.
         if let Some(given) = files.values.remove(Setting::CDC.name).filter(|it| it != CDC_OFF) {
             match cdc::for_cluster(given).and_then(|it| cdc::CdcConfig::of_cluster(&it)) {
                 Ok(config) => drop(files.values.insert(Setting::CDC.name.into(), config.given)),
@@ -63,7 +66,8 @@ impl BoxFiles {
         Ok(Self { warnings: [unshared, notices].concat(), ..files })
     }
 
-    /// Where another voter has a flag and this box has none, this box's value counts too.
+    /// Adds this host's effective value for each setting on which another voter differs, even if
+    /// this host has no flag for it.
     fn add_contested_values(&mut self, api: &Api, members: &[MemberSettings]) {
         let values = api.node.setting_values();
         for setting in Setting::ALL.iter().filter(|it| **it != Setting::CDC) {
@@ -82,7 +86,8 @@ impl BoxFiles {
             || self.values.values().any(cdc::has_secret)
     }
 
-    /// Names the cluster's values that stay although this box would have the default.
+    /// Adds a warning for each value in the cluster state that stays in effect although this host
+    /// would use the default.
     fn note_other_values(&mut self, state: &ClusterState) {
         for setting in Setting::ALL.iter().filter(|it| !self.values.contains_key(it.name)) {
             let name = setting.name;
@@ -97,7 +102,7 @@ impl BoxFiles {
         }
     }
 
-    /// Returns what has become of each user, target and value.
+    /// Adds the configuration to `state`, and returns the outcome for each user, target and value.
     fn add_to(&self, state: &mut ClusterState) -> Result<Vec<ImportedRecord>, ApiError> {
         let mut changes = Vec::new();
         let mut note = |kind: &str, name: &str, value: Value, result: &str, fix: &str| {
@@ -144,13 +149,15 @@ impl BoxFiles {
     }
 }
 
-/// The target that a command has put at the same destination.
+/// Returns the target at the same destination as `like`, if an operator's command has added one.
+/// Targets inherited from the host that ran `init` do not count.
 fn known_target(state: &ClusterState, like: &ClusterTarget) -> Option<ClusterTarget> {
     let inherited = InheritedTargets::of(state);
     ClusterTarget::all_in(state).into_iter().find(|it| it.id() == like.id() && !inherited.has(it))
 }
 
-/// Asks the members. Returns their answers, and a sentence for each difference that is or may be.
+/// Fetches the members' settings. Returns them, with one sentence for each actual or possible
+/// difference.
 fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
     let members = api.node.cluster().members;
     let answers = api.ask_settings(&Vec::from_iter(members.values()));

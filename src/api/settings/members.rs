@@ -1,4 +1,11 @@
-//! Asks all members at once, and answers their call `settings`.
+//! The node-to-node calls that the settings routes rely on.
+//!
+//! `ask_all` sends a call to all members in parallel. The call `settings` lets one member ask
+//! another about a user or a value, wait until it has applied a change, or confirm a ticket. A
+//! ticket is a token that a member keeps while one of its requests is in flight, so that the
+//! receiver can call back and verify the sender.
+//!
+//! This module also decides whether secrets may be sent between the members.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,26 +30,29 @@ use crate::settings::calls::{
 
 const SETTINGS_CALL: &str = "settings";
 
-/// Applying a change takes a checkpoint on a slow card. A box that is off costs this each time.
+/// The timeout for a member's response. Applying a change needs a checkpoint, which takes time on a
+/// slow SD card, but an unreachable host delays every change by this long.
 pub(in crate::api) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Far less than a command takes anyway.
+/// The polling interval while waiting for a change to be applied. It is negligible compared with
+/// the duration of a command.
 pub(in crate::api) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What only this node can tell the leader.
+/// Facts that only this node knows, and that other members may ask it about.
 #[derive(Default)]
 pub(in crate::api) struct BoxFacts {
-    /// The digests of the changes that this node is forwarding for clients on its own box, and
-    /// the names under which it asks for the past of others.
+    /// The tickets of this node's requests in flight: the digests of changes that it is forwarding
+    /// for clients on its own host, and the tokens with which it copies undo records from other
+    /// members.
     pub(in crate::api) tickets: Mutex<BTreeSet<String>>,
     pub(in crate::api) founder: FounderStatus,
     join_as: OnceLock<String>,
-    /// Whether the Raft address demands a certificate.
+    /// Whether the Raft listener requires a client certificate.
     verifies_nodes: OnceLock<bool>,
 }
 
 impl Api {
-    /// The users, unless this node is open.
+    /// Returns the users, or `None` if this node does not require authentication.
     pub(crate) fn users(&self) -> Option<&Users> {
         self.all_users.are_enforced().then_some(&*self.all_users)
     }
@@ -59,8 +69,10 @@ impl Api {
         self.box_facts.join_as.get().is_some_and(|name| self.all_users.refuses_join_of(name))
     }
 
-    /// A digest of plain passwords would help to guess them. So it travels only as they may, and
-    /// only where the cluster secret or a certificate keeps strangers from asking for it.
+    /// Returns the digests with which members compare their users. A digest of plaintext passwords
+    /// would help an attacker to guess them, so it is included only if the passwords themselves
+    /// could safely be sent, and if the cluster secret or a certificate prevents outsiders from
+    /// requesting it.
     pub(in crate::api) fn user_digests(&self) -> Vec<String> {
         let mut digests = self.all_users.digests().to_vec();
         let is_guarded =
@@ -72,7 +84,8 @@ impl Api {
         digests
     }
 
-    /// Fails unless the members reach each other over TLS or loopback.
+    /// Fails unless the members communicate over TLS or loopback, so that secrets can be sent
+    /// safely.
     pub(in crate::api) fn check_secret_transit(&self) -> Result<(), ApiError> {
         match self.address_in_clear() {
             Some(address) if self.node.cluster().members.len() > 1 => {
@@ -87,7 +100,7 @@ impl Api {
         }
     }
 
-    /// The Raft address of a member that is on the network without TLS.
+    /// Returns the Raft address of a member that is reached over the network without TLS, if any.
     pub(super) fn address_in_clear(&self) -> Option<String> {
         let mut addresses = self.node.cluster().members.into_values().map(|it| it.raft_address);
         addresses.find(|address| self.settings.caller.is_none() && !is_loopback(address))
@@ -119,7 +132,7 @@ impl Api {
         }
     }
 
-    /// Waits a while for this node to apply that version of the state.
+    /// Waits for a limited time until this node has applied version `wanted` of the cluster state.
     pub(super) fn await_state(&self, wanted: u64) {
         let began = Instant::now();
         while self.node.cluster_state().get().version() < wanted
@@ -129,7 +142,8 @@ impl Api {
         }
     }
 
-    /// Asks the member with this id whether a ticket is its own.
+    /// Asks the member with this id whether it has issued `ticket`. Returns false for an unknown
+    /// id.
     pub(in crate::api) fn has_ticket(
         &self,
         id: &[u8],
@@ -151,7 +165,7 @@ impl Api {
         Ok(TicketAnswer::deserialize(answer).is_ok_and(|it| it.is_own))
     }
 
-    /// Returns the members that have answered.
+    /// Sends the call `settings` to all members, and returns the responses of those that replied.
     pub(super) fn ask_about_settings<T: DeserializeOwned>(
         &self,
         question: &SettingsQuestion,
@@ -162,7 +176,8 @@ impl Api {
         answers.filter_map(|(it, answer)| Some((it, T::deserialize(answer).ok()?))).collect()
     }
 
-    /// Asks all members at once. Returns each with its answer, or with `null`.
+    /// Sends a call to all members in parallel, using `local_response` for this node. Returns each
+    /// member with its response, or with `null` if the call failed.
     pub(in crate::api) fn ask_all(
         &self,
         call: &str,

@@ -1,4 +1,20 @@
-//! The routes for the cluster's users, backup targets and named settings.
+//! The HTTP routes that read and change the cluster state: the replicated map of users, backup
+//! targets and named settings.
+//!
+//! A node may also have users, targets and settings in its own files and flags. Only the leader
+//! changes the cluster state, with one log entry per change.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `change` | authorises, forwards and commits a change, for all routes |
+//! | `members` | the node-to-node calls that these routes use |
+//! | `users`, `targets`, `values` | the routes for users, backup targets and named settings |
+//! | `trial` | tests a new backup target on all members |
+//! | `import` | copies one host's configuration into the cluster state |
+//! | `founder` | keeps the cluster state in step with the host that ran `init` |
+//! | `restore` | restores settings from a backup target |
+//! | `accepted` | accepts a finding of `doctor` |
+//! | `forget` | deletes the undo log on all members |
 
 pub(super) mod accepted;
 mod change;

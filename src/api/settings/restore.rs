@@ -1,4 +1,5 @@
-//! `POST /settings/restore`: takes the settings that a client has read from an encrypted target.
+//! `POST /settings/restore`: adds settings from a backup to the replicated cluster state. The
+//! client sends them in the body, after reading them from an encrypted backup target.
 
 use serde::Deserialize;
 use serde_json::json;

@@ -1,4 +1,9 @@
-//! `/backups/targets`: lists the backup targets, and adds or removes those of the cluster.
+//! `/backups/targets`: lists the backup targets (the destinations of scheduled backups), and adds
+//! or removes those that are stored in the replicated cluster state.
+//!
+//! Any voter may become the leader and take the backups, so a new target is first tested on all
+//! members (see `trial`). A target that comes from a node's own `-auto-backup` file is listed, but
+//! cannot be changed here.
 
 use std::time::Duration;
 
@@ -19,14 +24,14 @@ use crate::os;
 use crate::settings::ClusterState;
 use crate::util::hex;
 
-/// How long a member has for an answer. It may read its file first.
+/// The timeout for a member's response, which allows for the member rereading its file first.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AddTargets {
     targets: Vec<ClusterTarget>,
-    /// Adds them even if a voter cannot use them.
+    /// Add the targets even if a voter cannot use them.
     #[serde(default)]
     force: bool,
     #[serde(default)]
@@ -40,7 +45,7 @@ struct RemoveTarget {
 }
 
 impl Api {
-    /// The status of the backups, if this node has a target.
+    /// Returns the state of the scheduled backups, if this node has at least one target.
     pub(in crate::api) fn backups(&self) -> Option<&Board> {
         self.settings.backups.as_ref().filter(|board| board.has_targets())
     }
@@ -50,7 +55,8 @@ impl Api {
         self.settings.backups.as_ref().map(Board::tested_summaries).unwrap_or_default()
     }
 
-    /// Judges targets that the cluster is to take, and has the members try them. Returns warnings.
+    /// Validates targets that are about to be added to the cluster, and tests them on all members.
+    /// Returns warnings.
     pub(super) fn admit_targets(
         &self,
         targets: &[ClusterTarget],
@@ -63,8 +69,8 @@ impl Api {
         Ok([try_on_members(self, targets, is_forced)?, warnings].concat())
     }
 
-    /// Has the members put the cluster's targets into effect now. One that is late does so at
-    /// its next poll.
+    /// Makes the members put the cluster's targets into effect now. A member that misses the call
+    /// does so at its next poll.
     pub(in crate::api) fn reload_targets(&self) {
         self.ask_about_backups(&json!({ "reload": true }), SETTINGS_ANSWER_MAX);
     }
@@ -74,7 +80,9 @@ impl Api {
         self.ask_all("backups", question, timeout, &own_answer)
     }
 
-    /// Lets the members confirm, while `ask` runs, that the question is from this node.
+    /// Adds this node's id and a random value to `request`, and passes it to `ask`. While `ask`
+    /// runs, a receiver can call back to confirm that the request came from this node (see
+    /// `confirm_sender`).
     pub(super) fn with_ticket<T>(&self, mut question: Value, ask: impl FnOnce(&Value) -> T) -> T {
         question["sender"] = json!(self.node.cluster().id);
         question["name"] = json!(os::random_name());
@@ -85,6 +93,8 @@ impl Api {
         answer
     }
 
+    /// Calls back the member that `request` claims to come from. Returns `Some` if that member
+    /// confirms it.
     pub(super) fn confirm_sender(&self, question: &Value) -> Option<()> {
         let sender = self.node.cluster().members.remove(question["sender"].as_str()?)?;
         self.ask_ticket(&sender, ticket_of(question), ANSWER_MAX).ok()?.then_some(())
@@ -130,7 +140,8 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!({ "targets": added, "warnings": warnings })))
 }
 
-/// Refuses what it can before a trial leaves traces, and before a secret leaves this node.
+/// Runs the checks that need no trial, so that an invalid request is refused before a trial writes
+/// files and before a secret leaves this node.
 fn check(call: &RouteCall<'_, '_>, targets: &[ClusterTarget]) -> Result<(), ApiError> {
     if targets.is_empty() {
         return Err(ApiError::Text(400, "nothing was changed: targets is empty".to_owned()));
@@ -154,7 +165,8 @@ fn add_all(targets: &[ClusterTarget], state: &mut ClusterState) -> Result<Vec<Va
 
 pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let RemoveTarget { label } = call.settings_request()?;
-    // Afterwards, a member would not know which of its targets has stood in for this one.
+    // Ask before the removal, because afterwards a member no longer knows which target in its own
+    // file corresponded to this one.
     let answers = call.api.ask_about_backups(&json!({ "reload": true }), ANSWER_MAX);
     let removed = call.change_state(|state| Ok(ClusterTarget::remove_from(state, &label)?))?;
     call.api.reload_targets();

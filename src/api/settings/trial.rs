@@ -1,4 +1,10 @@
-//! Has all members try new backup targets, and judges what they have found.
+//! Tests new backup targets on all members before they are added to the cluster, because any voter
+//! may become the leader and have to use them.
+//!
+//! The leader drives the steps with the node-to-node call `trial`. Each member first writes to the
+//! targets. For a directory target, each member then checks which other members' test files it can
+//! see, which shows whether the hosts share a disk. A failure on a voter refuses the targets,
+//! unless the request is forced.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,6 +16,7 @@ use crate::backup::{ClusterTarget, TargetTrial, TrialStep};
 use crate::node::Member;
 use crate::os;
 
+/// Each member with the result of its trial, or `None` if it did not respond.
 type Trials = Vec<(Member, Option<TargetTrial>)>;
 
 #[derive(Default)]
@@ -19,8 +26,8 @@ struct Findings {
 }
 
 impl Api {
-    /// Tries targets for a member. Anybody may reach the Raft address, and a trial writes files, so
-    /// that member must confirm that it has asked.
+    /// Handles the call `trial`. A trial writes files and anybody may be able to reach the Raft
+    /// address, so the sending member must first confirm the request.
     pub(crate) fn answer_trial(&self, question: &Value) -> Option<Value> {
         self.confirm_sender(question)?;
         self.try_targets(question)
@@ -43,7 +50,8 @@ impl Api {
     }
 }
 
-/// Returns the warnings.
+/// Runs the trial on all members. Returns the warnings, or fails if a voter cannot use a target and
+/// `is_forced` is false.
 pub(super) fn try_on_members(
     api: &Api,
     targets: &[ClusterTarget],
@@ -84,14 +92,15 @@ impl Findings {
                        back: repeat the command then";
             return self.warnings.push(name(off.to_owned()));
         };
-        // A replica takes no backups.
+        // A failure on a read replica is only a warning, because a replica takes no backups.
         let failures = if member.is_voter { &mut self.refusals } else { &mut self.warnings };
         failures.extend(trial.failures.into_iter().map(name));
         self.warnings.extend(trial.notices.into_iter().map(name));
     }
 
-    /// Returns whether each voter has a folder of its own for the target at this position, and
-    /// there are several such folders.
+    /// Checks which members share the directory of the target at index `position`, and records a
+    /// warning or a refusal. Returns true if there are several directories and each voter has its
+    /// own.
     fn compare_folders(&mut self, trials: &Trials, position: usize, place: &str) -> bool {
         let (mut all, mut of_voters, mut voters) = (Vec::new(), Vec::new(), 0);
         for (member, trial) in trials {

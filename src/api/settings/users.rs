@@ -1,7 +1,9 @@
-//! `/users` and the routes below it: lists the users, and changes those of the cluster.
+//! `/users` and the routes below it: list the users, and change those that are stored in the
+//! replicated cluster state.
 //!
-//! The client makes and hashes secrets itself. So none travels, and it knows them even if the
-//! response is lost. Other callers may send a password, or get a random one.
+//! The `quorlite` client generates and hashes passwords and tokens itself, so that no secret
+//! crosses the network and the client has the secret even if the response is lost. Other callers
+//! may send a password, or receive a random one.
 
 use serde_json::{Map, Value, json};
 
@@ -68,7 +70,8 @@ impl UserRequest {
         }
     }
 
-    /// Puts a secret that it makes into `answer`.
+    /// Converts the request to a change. If a password or token has to be generated, stores it in
+    /// `response`.
     fn to_change(
         &self,
         route: UserRoute,
@@ -130,7 +133,7 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     Ok(call.json(&json!(answer)).with("Cache-Control", "no-store"))
 }
 
-/// Refuses what is probably a mistake, judging by the members that have answered.
+/// Refuses a change that is probably a mistake, based on the members that have responded.
 fn check_members(
     name: &str,
     change: &UserChange,

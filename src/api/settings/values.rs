@@ -1,4 +1,5 @@
-//! `/settings`: lists the named settings, and sets or unsets the cluster's values.
+//! `/settings`: lists the named settings, and sets or unsets their values in the replicated cluster
+//! state. A value there overrides a node's flag of the same name.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -16,15 +17,16 @@ use crate::settings::routes::{ListedSetting, SettingList, ValueRequest};
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
 use crate::util::advice::advice;
 
-/// How long the end of CDC waits for the endpoint, unless `timeout` is shorter. It covers
-/// one failed attempt and the next.
+/// How long a request that turns off change data capture waits for pending events to be delivered,
+/// unless `timeout` is shorter. It allows for one failed attempt and a retry.
 const DELIVERY_MAX: Duration = Duration::from_secs(15);
 
-/// A fraction of the time for which a batch fills.
+/// The polling interval for that wait, a fraction of the time for which a batch of events is
+/// collected.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 impl Api {
-    /// The limits of this box, with the cluster's values in their place.
+    /// Returns this node's request limits, overridden by any values in the cluster state.
     pub(in crate::api) fn limits(&self) -> Limits {
         let (values, own) = (self.node.setting_values(), self.settings.limits);
         let bytes = values.of_cluster(Setting::RESULT_BYTES).and_then(Value::as_u64);
@@ -36,7 +38,8 @@ impl Api {
         }
     }
 
-    /// The values that count here with this state, for the members to compare. No secrets.
+    /// Returns the values that are effective on this node under `state`, without secrets, so that
+    /// the members can compare them.
     pub(in crate::api) fn value_summaries(&self, state: &ClusterState) -> BTreeMap<String, String> {
         let own = self.node.setting_values();
         let values = SettingValues::new(&own.flags, own.is_founder, state);
@@ -49,12 +52,12 @@ pub(super) fn refusal(status: u16, why: impl Display) -> ApiError {
     ApiError::Text(status, format!("nothing was changed: {why}"))
 }
 
-/// A value without its secrets.
+/// Returns a value with its secrets removed.
 pub(super) fn shown(value: &Value) -> Value {
     if value.is_object() { cdc::describe(value).into() } else { value.clone() }
 }
 
-/// Returns a value as it is stored, if the cluster may have it.
+/// Validates a value for the cluster state, and returns it in the form in which it is stored.
 pub(super) fn checked(name: &str, given: &Value) -> Result<Value, ApiError> {
     let value = Setting::named(name).and_then(|it| it.parse(given));
     let value = value.map_err(|why| refusal(400, why))?;
@@ -127,7 +130,8 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!(SettingList { settings, warnings })))
 }
 
-/// Waits until the endpoint has the events of all writes that were acknowledged before the request.
+/// Waits until the CDC endpoint has received the events of all writes that were acknowledged before
+/// the request.
 fn await_delivery(call: &RouteCall<'_, '_>) -> Result<(), EarlyReturn> {
     let ready = call.node.await_leader(Level::Linearizable, DELIVERY_MAX);
     ready.map_err(|_| {

@@ -1,9 +1,10 @@
 //! `/db/sql`: shows a statement with its non-deterministic parts replaced.
 //!
-//! The output is informational. Statements that run are never rewritten: nodes agree because only
-//! the leader runs them, and all write its pages. rqlite clients use this endpoint to
-//! check SQL and get the same fields here. Only `random()`, `randomblob(N)` and `'now'` are
-//! replaced. CREATE statements are left alone, because they store the call itself.
+//! The output is only informational. Statements that run are never rewritten: nodes agree because
+//! only the leader runs SQL, and all nodes write the pages that it changed. The endpoint exists
+//! because rqlite clients use it to check SQL, and they get the same fields here. Only `random()`,
+//! `randomblob(N)` and `'now'` are replaced. CREATE statements are left unchanged, because they
+//! store the call itself.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Instant;

@@ -1,7 +1,8 @@
-//! Warns when a request changes the cluster's foreign keys, as the first line of a dump does.
+//! Warns when a request turns the enforcement of foreign keys on or off for the whole cluster, as
+//! the first line of an SQL dump does.
 //!
-//! rqlite's clients rely on that effect, and some refuse an unknown field in a response. So the
-//! warning is a header and a line in the log.
+//! rqlite's clients rely on that cluster-wide effect of `PRAGMA foreign_keys`. Some of them reject
+//! an unknown field in a response, so the warning is a header and a line in the log.
 
 use crate::command::Statement;
 use crate::db::class::StatementClass;
@@ -13,7 +14,8 @@ use crate::util::error_code::{
     FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, KEYS_TURNED_ON, WARNING_HEADER,
 };
 
-/// The headers for a request that has run. `shows_setting` is the parameter `codes`.
+/// Returns the response headers for a request that has run. `shows_setting` (the query parameter
+/// `codes`) adds a header with the current setting.
 pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> {
     let mut headers = Vec::new();
     if facts.had_foreign_keys != facts.has_foreign_keys {
@@ -26,7 +28,8 @@ pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> 
     headers
 }
 
-/// The value of the last such pragma. A queued request is answered before it runs.
+/// Returns the value of the last `PRAGMA foreign_keys` in the statements. This is needed for a
+/// queued request, which gets its response before it runs.
 pub(in crate::api) fn last_setting(statements: &[Statement]) -> Option<bool> {
     let texts = statements.iter().filter(|it| contains(&it.sql, "foreign_keys"));
     let classes = texts.flat_map(|text| Splitter::pieces(&text.sql)).map(StatementClass::of);

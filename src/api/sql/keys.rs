@@ -1,7 +1,9 @@
-//! The header `Idempotency-Key`, which makes a write happen once. `db::idempotency` keeps the keys.
+//! Handles the header `Idempotency-Key`, with which a client can safely repeat a write: the write
+//! runs only once, and a repeat gets the stored response. `db::idempotency` stores the keys.
 //!
-//! A server without keys would ignore the header. So a request that has it is forwarded and
-//! redirected to a path that such a server does not know.
+//! A server of an older release would ignore the header and run the write again. A request with the
+//! header is therefore forwarded or redirected to a path under `/db/once/`, which such a server
+//! does not know.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,10 +21,10 @@ use crate::http::{Reply, Request};
 
 const HEADER: &str = "Idempotency-Key";
 
-/// Marks the answer to a repeat.
+/// The header that marks the response to a repeated request.
 pub(in crate::api) const REPLAYED: &str = "Idempotent-Replayed";
 
-/// Begins the paths that need a key.
+/// The prefix of the paths that require a key.
 const PREFIX: &str = "/db/once/";
 
 const ELSEWHERE: &str = "only /db/execute and /db/request take an Idempotency-Key, and not with \
@@ -31,7 +33,7 @@ const ELSEWHERE: &str = "only /db/execute and /db/request take an Idempotency-Ke
 const OLD_LEADER: &str = "the leader is of an older release, which has no Idempotency-Key; nothing \
                           was done: upgrade it, or let another node lead";
 
-/// Gives a write that has a key the path that needs one.
+/// Rewrites the path of a write that has a key to the corresponding path under `/db/once/`.
 pub(in crate::api) fn move_to_own_path(request: &mut Request<'_>) {
     let is_named = |name: &&str| request.path.starts_with(&format!("/db/{name}"));
     if request.header(HEADER).is_some()
@@ -45,7 +47,8 @@ pub(super) fn is_keyed(request: &Request<'_>) -> bool {
     request.path.starts_with(PREFIX)
 }
 
-/// Refuses a key that is malformed, or that the route could not honour.
+/// Refuses a key that is malformed, or that the route could not honour. `writes` is true for a
+/// route that writes without supporting keys.
 pub(in crate::api) fn check(call: &RouteCall<'_, '_>, writes: bool) -> Result<(), Reply> {
     let request = &*call.request;
     if is_keyed(request) {
@@ -62,12 +65,13 @@ pub(in crate::api) fn check(call: &RouteCall<'_, '_>, writes: bool) -> Result<()
     Ok(())
 }
 
-/// Explains the response of a leader that does not know the path.
+/// Replaces the 404 of an older leader, which does not know `/db/once/`, with an explanation.
 pub(in crate::api) fn relayed(request: &Request<'_>, reply: Reply) -> Reply {
     if reply.status == 404 && is_keyed(request) { reply::text(501, OLD_LEADER) } else { reply }
 }
 
-/// The draft of the standard puts the key in quotes, and most clients do not.
+/// Returns the request's key if it has exactly one valid key. Quotes are optional, because the
+/// draft standard requires them but most clients omit them.
 fn name<'r>(request: &'r Request<'_>) -> Option<&'r str> {
     let mut all = request.headers_named(HEADER);
     let name = all.next()?;
@@ -78,7 +82,7 @@ fn name<'r>(request: &'r Request<'_>) -> Option<&'r str> {
     is_key(name).then_some(name)
 }
 
-/// Returns the key of a write, if it has one. `json` holds its statements.
+/// Returns the key of a write, if it has one. `json` holds the write's statements.
 pub(super) fn of(
     request: &Request<'_>,
     user: Option<&str>,
@@ -95,7 +99,7 @@ pub(super) fn of(
     Some(Arc::new(IdempotencyKey { user, name, request, skip_reason: Mutex::default() }))
 }
 
-/// The response to a request that has neither run nor is a repeat.
+/// Builds the response to a request that has not run and is not a repeat.
 pub(super) fn refused(skip_reason: &SkipReason) -> Reply {
     let (status, why) = match skip_reason {
         SkipReason::Repeat(_) | SkipReason::OtherRequest => {

@@ -1,4 +1,9 @@
-//! Reads from a request who has sent it.
+//! Identifies the sender of a write, so that the log can record it and `revert` can find a caller's
+//! last write.
+//!
+//! A sender consists of the user name and a caller id (`CallerId`), which the `quorlite` client
+//! sends in a header. A forwarded batch of queued writes has several caller ids, separated by
+//! commas.
 
 use crate::api::call::RouteCall;
 use crate::auth::{Needed, Permission};
@@ -9,11 +14,12 @@ use crate::node::WriteOptions;
 use crate::os;
 use crate::revert::LastWrite;
 
-/// Begins the `User-Agent` of our client. Without a user, its writes are recorded with an empty
-/// name, by which older releases tell them from an application's.
+/// The start of the `User-Agent` of the `quorlite` client. Without a user, its writes are recorded
+/// with an empty name, by which older releases distinguish them from an application's writes.
 const CLIENT_AGENT: &str = "quorlite/";
 
-/// Senders that a node remembers. A script reverts within moments of its failed write.
+/// The number of recent caller ids that a node remembers. Few are needed, because a script reverts
+/// very soon after its failed write.
 const RECENT_MAX: usize = 128;
 
 /// Whether the request comes from the program `quorlite`.
@@ -21,7 +27,8 @@ pub(super) fn is_own_client(call: &RouteCall<'_, '_>) -> bool {
     call.request.header("User-Agent").is_some_and(|agent| agent.starts_with(CLIENT_AGENT))
 }
 
-/// What the log keeps with a write of `user`.
+/// Returns the sender to store in the log with a write by `user`, and remembers its caller id as
+/// recent.
 pub(in crate::api) fn recorded_sender(
     call: &RouteCall<'_, '_>,
     user: Option<String>,
@@ -38,13 +45,14 @@ pub(in crate::api) fn recorded_sender(
     (name.is_some() || marks.is_some()).then_some(WriteSender { name, marks })
 }
 
-/// The options that record who has sent an upload, or has asked for a restore or an undo.
+/// Returns the write options that record who has sent an upload, or has requested a restore or an
+/// undo.
 pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> WriteOptions {
     let user = call.api.verified_user(call.request, Needed::All(&[Permission::Load]));
     WriteOptions { upload_sender: recorded_sender(call, user), ..WriteOptions::default() }
 }
 
-/// The user of an admitted write.
+/// Returns the verified user of an authorised write.
 pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
     call.api.verified_user(call.request, Needed::All(&[Permission::Execute]))
 }
@@ -53,7 +61,7 @@ pub(in crate::api) fn sender_mark(call: &RouteCall<'_, '_>) -> Option<SenderMark
     SenderMark::parse(marks(call)?)
 }
 
-/// The search for the last write of the request's sender.
+/// Prepares the search for the last write by the request's sender.
 pub(in crate::api) fn last_write(call: &RouteCall<'_, '_>) -> LastWrite {
     let jobs = call.request.header(JOBS_HEADER).unwrap_or_default().split(',').take(JOBS_MAX);
     let jobs = jobs.filter_map(SenderMark::parse).collect();

@@ -33,16 +33,18 @@ use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadErr
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// Larger results of a write are encoded while they are sent.
+/// The results of a write are buffered up to this size. Larger results are encoded while they are
+/// sent.
 const RESULTS_BYTES_BUFFERED: u64 = 32 << 10;
 
-/// About the JSON of an outcome without rows.
+/// The approximate size of the JSON for an outcome without rows.
 const OUTCOME_BYTES: u64 = 16;
 
 /// Default time that a linearizable read waits for its read index.
 const READ_INDEX_WAIT: Duration = Duration::from_secs(10);
 
-/// A kill ends one attempt, and its client cannot tell whether that was the first to arrive.
+/// Appended to the error of a killed write that has an idempotency key. A kill ends only one
+/// attempt, and the client cannot tell whether that attempt was the first to arrive.
 const OTHER_ATTEMPTS: &str = "; if you have sent its key before, that attempt may have written, \
     so repeat it only with that key";
 
@@ -66,16 +68,16 @@ pub(in crate::api) fn execute(call: &mut RouteCall<'_, '_>) -> RouteResult {
     write(call, submission, mode).map(|reply| watch.annotate(reply))
 }
 
-/// Runs statements that only read, once.
+/// Runs read-only statements once, without waiting for a change.
 pub(super) fn read_once(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> RouteResult {
     let submission = submission(call, body::BodyFormat::JsonOrText, mode)?;
     stats::add(Stat::QueryStatements, submission.statements.len() as u64);
     read(call, submission, mode)
 }
 
-/// Runs statements that read the state of `at` or `before`.
+/// Runs read-only statements on the historical state that `at` or `before` selects.
 pub(super) fn read_past(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> RouteResult {
-    // The past holds what was deleted, as a backup does.
+    // A historical state contains deleted data, as a backup does, so it needs the same permission.
     call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
     if call.params.watch.is_some() {
         return Ok(reply::text(400, "the past does not change: leave out watch, or at and before"));
@@ -88,7 +90,7 @@ pub(super) fn read_past(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Rout
     moments::read(call, opened, submission, mode.form)
 }
 
-/// Runs statements of both kinds, through the log if one of them writes.
+/// Runs a mix of reads and writes, which goes through the log if any statement writes.
 pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mode = RequestMode::new(ResultOptions::new(SqlEndpoint::Request, call.params), level(call));
     let submission = submission(call, body::BodyFormat::Json, mode)?;
@@ -98,7 +100,8 @@ pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let mut job = call.job(0)?;
     let is_read_only = job.run(|| call.node.is_read_only(&submission.statements));
-    // What can never be compiled is no read, and fails as a write.
+    // Only a temporary shortage is refused here. A statement that can never be compiled within the
+    // memory limit does not count as a read, and fails as a write.
     if job.shortage() == Some(MemoryShortage::Busy) {
         return Ok(refusal(MemoryShortage::Busy));
     }
@@ -110,11 +113,12 @@ pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
 }
 
-/// The leader drops a forwarded write this much before its `timeout`. The follower waits no longer
-/// than that, and could otherwise not tell its client that nothing was written.
+/// The leader drops a forwarded write this long before its `timeout`. The follower waits only until
+/// `timeout`, and could otherwise not tell its client that nothing was written.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
-/// How long a write may wait for its turn. Only a `timeout` that the client gives limits it.
+/// Returns how long a write may wait for the writer thread. There is a limit only if the client has
+/// specified `timeout`.
 fn queue_timeout(params: &Params) -> Option<Duration> {
     let margin =
         if params.origin == RequestOrigin::Node { RESPONSE_MARGIN } else { Duration::ZERO };
@@ -136,7 +140,7 @@ impl RequestMode {
     }
 }
 
-/// A read that has begun, its job, and the number of unapplied entries.
+/// A read that has begun, its memory job, and the number of log entries that it does not reflect.
 type StartedRead = (QueryResponder, MemoryJob, u64);
 
 /// Reads and parses a request's statements. A follower forwards the request instead, unless the
@@ -183,7 +187,8 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
-    // Each call of our own client is a new connection, as each call of `sqlite3` is.
+    // Each call of the `quorlite` client acts as a new connection, as each call of `sqlite3` does,
+    // so it does not share counters such as `last_insert_rowid()`.
     let shares_counters = !is_own_client(call);
     let report =
         Arc::new(RequestReport::new(call.has(QueryFlag::KeepForeignKeys), shares_counters));
@@ -228,7 +233,8 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     )
 }
 
-/// Whether the request is a batch from a follower's queue. One of release 0.5.0 does not say so.
+/// Whether the request is a batch from a follower's write queue. A follower of release 0.5.0 sends
+/// no header for that, so its batches are recognised by the separator between requests.
 fn is_queued(call: &RouteCall<'_, '_>, payload: &[u8]) -> bool {
     let has_separator = || memchr::memmem::find(payload, REQUEST_SEPARATOR).is_some();
     call.is_forwarded_batch() || call.params.origin == RequestOrigin::Node && has_separator()
@@ -253,7 +259,8 @@ fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode)
     Ok(call.served(form.labelled(reply::with_unapplied(reply, unapplied))))
 }
 
-/// Waits for the memory and the level of a read. Returns `None` if it needs another node.
+/// Reserves the memory for a read, and waits until its consistency level is met. Returns `None` if
+/// the read must be sent to the leader instead.
 pub(super) fn begin_read(
     call: &RouteCall<'_, '_>,
     statements: Vec<Statement>,

@@ -1,6 +1,7 @@
-//! Passes a warning about connection state to the client and to the log.
+//! Reports a warning about SQLite connection state (such as a pragma that will not outlast the
+//! request) to the client and in the log.
 //!
-//! Some of rqlite's clients refuse an unknown field in a response, so the warning is a header. Most
+//! Some of rqlite's clients reject an unknown field in a response, so the warning is a header. Most
 //! clients do not show headers, so it is also logged.
 
 use std::collections::BTreeMap;
@@ -12,7 +13,8 @@ use crate::http::Header;
 use crate::os;
 use crate::util::error_code::WARNING_HEADER;
 
-/// An application causes the same warning in each request, which would fill the log.
+/// The minimum time between two log lines with the same warning, because an application may cause
+/// it with every request.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When each message was last logged.

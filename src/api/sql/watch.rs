@@ -1,8 +1,11 @@
-//! `/db/query`: runs a read once, or with `watch` waits until its result differs from the client's.
+//! `/db/query`: runs a read once or, with `watch`, long-polls until the result differs from the one
+//! that the client has.
 //!
-//! A request waits on the node that the client called, and runs again after each change there. A
-//! follower forwards each run, and the leader does not wait for a change. So the wait outlasts a
-//! leader. Between two runs a request holds its thread and its statements, and nothing else.
+//! The client identifies its result by sending the `ETag` in `If-None-Match`. The request waits on
+//! the node that the client called, and runs the query again after each change on that node. A
+//! follower forwards each run, and the leader does not wait for a change itself, so the wait
+//! survives a change of leader. Between two runs, a request holds only its thread and its
+//! statements.
 
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
@@ -24,19 +27,21 @@ use crate::http::{Header, Method, Reply};
 use crate::node::{Level, ReadError};
 use crate::{memory, os};
 
-/// Longest wait of one request. A client that has vanished keeps its permit no longer.
+/// The longest wait of one request, which also bounds how long a vanished client keeps its permit.
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
-/// How often a waiter checks that its client and a leader are still there.
+/// How often a waiting request checks that its client is still connected and that there is still a
+/// leader.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// Limit of the statements, which stay in memory during the wait.
+/// The size limit for the statements, which stay in memory during the wait.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// Limit of a result. It is held in memory, because its tag is sent before it.
+/// The size limit for a result. It must be buffered in memory, because its `ETag` is sent first.
 const RESULT_BYTES_MAX: usize = 16 << 20;
 
-/// The milliseconds since a restore or a takeover may have taken the row of a lock from its holder.
+/// Header with the milliseconds since the last restore or takeover, which may have taken a lock's
+/// row away from its holder.
 const REPLACED: &str = "X-QUORLITE-REPLACED";
 
 const UNCHANGED: u16 = 304;
@@ -46,25 +51,27 @@ const TOO_MANY: &str =
 
 const BEHIND: &str = "a long write keeps the leader from applying the newest change: try again";
 
-/// Of three connections, two may wait. The third is for the writes that they wait for. The usual
-/// 320 connections of a small box then allow 213 waiters.
+/// The fraction of connections that may wait for a change: two in three. The rest are kept for the
+/// writes that they are waiting for. The usual 320 connections of a small host then allow 213
+/// waiters.
 const WAITERS_OF_CONNECTIONS: (usize, usize) = (2, 3);
 
-/// The limit until that of the listener is known.
+/// The limit on waiters until the listener's connection limit is known.
 pub(in crate::api) const WAITERS_DEFAULT: usize = 200;
 
-/// A waiter pauses this many times as long as all would need for a query like its own. So a flood
-/// of writes costs a tenth of one core at most.
+/// After each run, a waiter pauses for this factor times the CPU time of its query times the number
+/// of waiters. A flood of writes therefore costs at most a tenth of one core in repeated queries.
 const PAUSE_PER_WORK: u32 = 10;
 
-/// The least pause. It covers the work on a request that is not measured.
+/// The minimum pause, which accounts for the part of a request's work that is not measured.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
-/// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
+/// Responds once the result's tag differs from `If-None-Match`, or with 304 after `wait`.
 fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> RouteResult {
     let submission = watched(call, mode)?;
     let is_forwarded = call.params.origin == RequestOrigin::Node;
-    // A follower may have applied a change before its leader has. It asks only once for each.
+    // A follower may have applied a change before the leader has, and it forwards only one run for
+    // each change. The leader must therefore catch up first.
     if is_forwarded && call.node.wait_applied(call.params.timeout() / 2).is_err() {
         return Ok(reply::busy(BEHIND));
     }
@@ -85,7 +92,8 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
         let (seen, worked) = (call.node.read_version(), os::thread_time());
         let reply = run_once(call, &submission, mode)?;
         let is_unchanged = reply.status == UNCHANGED;
-        // A client that is outdated on arrival will ask again at once, so it pauses too.
+        // A client whose result is already outdated on arrival will ask again immediately, so it is
+        // throttled too.
         let is_outdated = reply.status == 200 && is_first && !is_forwarded;
         let is_over = !is_unchanged || is_forwarded || os::now() >= deadline;
         if is_unchanged || is_outdated {
@@ -106,7 +114,7 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
                 break;
             }
         }
-        // The user may have lost the permission meanwhile.
+        // The user may have lost the permission during the wait.
         call.api.authorize(call.request, Needed::All(&[Permission::Query]))?;
     }
 }
@@ -130,7 +138,7 @@ fn watched(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Submission
     Ok(submission)
 }
 
-/// Sleeps through all changes, unless the client leaves or the node stops.
+/// Sleeps until `until` regardless of changes, unless the client disconnects or the node stops.
 fn pause(call: &RouteCall<'_, '_>, until: Instant) {
     while os::now() < until && !call.request.client.is_gone() && !call.node.changes().is_ended() {
         std::thread::sleep(until.saturating_duration_since(os::now()).min(CHECK_EVERY));
@@ -182,7 +190,7 @@ struct BufferedResponse {
     bytes: Vec<u8>,
     status: Option<u16>,
     headers: Vec<Header>,
-    /// The response instead of one that does not fit.
+    /// The error response to send instead, if the result does not fit.
     refused: Option<Reply>,
 }
 
@@ -237,7 +245,8 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.params.names_moment() {
         return read_past(call, mode);
     }
-    // A follower's route ends early with the leader's response, which must be checked too.
+    // On a follower, the handler returns early with the leader's response, which must be checked
+    // too.
     let reply = call.run(|call| match call.params.watch {
         Some(wait) => watch(call, mode, wait),
         None => read_once(call, mode),

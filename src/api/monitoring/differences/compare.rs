@@ -1,7 +1,10 @@
-//! Finds where the users, targets and settings in effect differ between members. No I/O.
+//! Compares the members' effective users, backup targets and settings, and returns each difference
+//! as a finding (a diagnosed problem with a suggested fix). This module does no I/O.
 //!
-//! Targets and settings are compared among voters. Their files may each name a place of their own,
-//! such as a USB disk. A folder that a follower cannot write counts as a difference.
+//! Users are compared among all members. Targets and settings are compared only among voters,
+//! because only a voter can become leader. Each voter's configuration file may specify a
+//! destination of its own, such as a USB disk, without that being a difference. A backup directory
+//! that a follower cannot write to does count as a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +16,31 @@ use crate::findings::{Finding, FindingKind};
 const IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
     quorlite settings import";
 
-/// An import leaves a user that only another box's file has.
+/// The fix for differing user names. An import alone is not enough, because it does not remove a
+/// user that exists only in another host's file.
 const REMOVE_OR_IMPORT: &str = "compare quorlite users on those boxes; for an unwanted one, run \
     quorlite users remove NAME; for a missing one, first on the box whose flags and passwords are \
     right, and then on a box that has it: quorlite settings import";
 
-/// What a node tells the other members. No client gets it.
+/// A summary of a node's effective settings. It is sent to other members, but never to clients.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::api) struct SettingsInEffect {
-    /// The version of the cluster state. Locks raise it too.
+    /// The version of the cluster state (the replicated users, targets, settings and locks).
+    /// Changes to locks raise it too.
     pub(in crate::api) version: u64,
-    /// Equal if the cluster's settings are.
+    /// A digest of the settings in the cluster state, which is equal on members that have the same
+    /// ones.
     pub(in crate::api) basis: String,
-    /// A digest for each of [`USER_ASPECTS`]. The last may be withheld.
+    /// One digest for each of [`USER_ASPECTS`]. A node may withhold the last, which covers the
+    /// passwords.
     pub(in crate::api) users: Vec<String>,
     pub(in crate::api) targets: Vec<TargetSummary>,
     pub(in crate::api) values: BTreeMap<String, String>,
 }
 
-/// Each digest covers all users, because `/status` reveals none of them.
+/// The aspects in which users are compared. Each digest covers all users together, because
+/// `/status` must not reveal any individual user.
 const USER_ASPECTS: [&str; 3] = ["names", "permissions", "tokens, passwords or hashes"];
 
 impl SettingsInEffect {
@@ -41,13 +49,13 @@ impl SettingsInEffect {
     }
 }
 
-/// The answer of one member.
+/// The settings that one member has reported.
 #[derive(Clone)]
 pub(in crate::api) struct MemberSettings {
     pub(in crate::api) id: String,
     pub(in crate::api) is_voter: bool,
     pub(in crate::api) has_targets: bool,
-    /// A release before 0.5.0 does not tell.
+    /// `None` for a release before 0.5.0, which does not report its settings.
     pub(in crate::api) in_effect: Option<SettingsInEffect>,
 }
 
@@ -59,11 +67,13 @@ impl MemberSettings {
 
 type Compared<'a> = (&'a MemberSettings, &'a SettingsInEffect);
 
+/// Iterates over the members that have reported their settings.
 fn told(all: &[MemberSettings]) -> impl Iterator<Item = Compared<'_>> + Clone {
     all.iter().filter_map(|it| Some((it, it.in_effect.as_ref()?)))
 }
 
-/// The members that lack a change of the cluster's settings, and so cannot be compared.
+/// Returns the ids of the members that have not applied the latest change to the cluster's
+/// settings, and so cannot be compared.
 pub(in crate::api) fn lagging(all: &[MemberSettings]) -> Vec<&str> {
     let newest = told(all).map(|(_, it)| (it.version, &it.basis)).max().map(|(_, basis)| basis);
     told(all).filter(|(_, it)| Some(&it.basis) != newest).map(|(it, _)| &*it.id).collect()
@@ -78,9 +88,9 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
         let fix = if at == 0 { REMOVE_OR_IMPORT } else { IMPORT };
         Some(Finding::new(FindingKind::SettingsDiffer, &text, fix))
     }));
-    // A replica may take over.
+    // Disks are also compared on read replicas, because a replica may take over.
     found.extend(super::disks::other_disks(current.iter().map(|(it, _)| (&*it.id, it.targets()))));
-    // The rest counts only on a node that can lead.
+    // The remaining checks matter only on a node that can become leader.
     current.retain(|(it, _)| it.is_voter);
     let names: BTreeSet<_> = current.iter().flat_map(|(_, it)| it.values.keys()).collect();
     found.extend(names.into_iter().filter_map(|name| {
@@ -93,7 +103,8 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
     found
 }
 
-/// Groups the members by a value, and names the groups if there are several.
+/// Groups the members by a value. If there are several groups, returns a description such as "nodes
+/// a, b and node c".
 fn sides<'a>(
     all: &[Compared<'a>],
     value: &dyn Fn(&'a SettingsInEffect) -> Option<&'a String>,
@@ -111,7 +122,8 @@ fn sides<'a>(
     (groups.len() > 1).then(|| groups.iter().map(name).collect::<Vec<_>>().join(" and "))
 }
 
-/// Names each voter that would take fewer backups than another, at all or at one target.
+/// Returns a finding for each voter that, as leader, would take fewer backups than another voter.
+/// With `label`, only that target is considered.
 pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>) -> Vec<Finding> {
     let is_meant = |it: &TargetSummary| {
         label.is_none_or(|label| it.label == label || it.cluster_label.as_deref() == Some(label))
@@ -124,7 +136,7 @@ pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>)
         let mut wanted = its.targets.clone();
         wanted.retain(|it| is_meant(it) && !will_equal(&mine.targets, it));
         let mut offered = mine.targets.clone();
-        // A target that both have is no substitute for one that is missing.
+        // A target that both members have is no substitute for a missing one.
         offered.retain(|it| find(&wanted, it).is_some() || find(&its.targets, it).is_none());
         shortfalls(&offered, &wanted).into_iter().reduce(|all, next| all + ", and " + &next)
     };
@@ -166,7 +178,8 @@ fn find<'a>(all: &'a [TargetSummary], like: &TargetSummary) -> Option<&'a Target
     all.iter().find(|it| it.id == like.id)
 }
 
-/// Whether a difference ends by itself. A node takes a moment to follow the cluster's targets.
+/// Whether a difference in the target `wanted` will disappear by itself, because a node needs a
+/// little time to apply a change to the cluster's targets.
 fn will_equal(own: &[TargetSummary], wanted: &TargetSummary) -> bool {
     let is_shared = |it: &TargetSummary| it.source == TargetSource::Cluster && it.error.is_none();
     match find(own, wanted) {
@@ -175,7 +188,8 @@ fn will_equal(own: &[TargetSummary], wanted: &TargetSummary) -> bool {
     }
 }
 
-/// Names the destinations for which a box's file has other options, such as `keep`.
+/// Returns a finding for each destination whose options, such as `keep`, differ because of a host's
+/// own configuration file.
 fn other_backups(voters: &[Compared<'_>]) -> Vec<Finding> {
     let all = voters.iter().flat_map(|(_, it)| &it.targets);
     let of_files: BTreeMap<_, _> =

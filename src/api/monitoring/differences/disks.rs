@@ -1,11 +1,13 @@
-//! Finds the members whose folder for backups lacks the disk that the others have there. No I/O.
+//! Finds members whose backup directory is on an unexpected disk, compared with the other members.
+//! That usually means that a disk is not mounted. This module does no I/O.
 
 use std::collections::BTreeMap;
 
 use crate::backup::{FolderDisk, TargetSummary};
 use crate::findings::{Finding, FindingKind};
 
-/// Each member comes with its id.
+/// Returns a finding for each member with an unexpected disk. `members` yields each member's id and
+/// backup targets.
 pub(super) fn other_disks<'a>(
     members: impl Iterator<Item = (&'a str, &'a [TargetSummary])>,
 ) -> Vec<Finding> {
@@ -33,7 +35,9 @@ pub(super) fn other_disks<'a>(
     found
 }
 
-/// The boxes may all share one disk, or each have one of its own.
+/// Whether `disk` is the odd one out among `all`. If several hosts share a disk, every other disk
+/// is unexpected. Otherwise each host has its own, and a disk that also holds the node's data is
+/// unexpected if another host uses a separate one.
 fn is_odd(disk: &FolderDisk, all: &[&FolderDisk]) -> bool {
     let users =
         |disk: &FolderDisk| all.iter().filter(|it| it.id.is_some() && it.id == disk.id).count();

@@ -1,4 +1,5 @@
-//! The members' last answers about their settings, and how long they hold.
+//! Caches the settings that the members last reported, together with the inputs that determine
+//! whether the cache is still valid.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -7,15 +8,16 @@ use std::sync::atomic::AtomicU64;
 use super::compare::{MemberSettings, SettingsInEffect};
 use crate::node::Member;
 
-/// What the thread `differences` has learnt.
+/// The cache that the thread `differences` fills.
 #[derive(Default)]
 pub(in crate::api) struct KnownSettings {
-    /// How often another member has announced a change.
+    /// The number of changes that other members have announced.
     pub(super) announcements: AtomicU64,
+    /// The latest responses, and the inputs at the time when they were fetched.
     pub(super) last: Mutex<(ComparisonInputs, Vec<MemberSettings>)>,
 }
 
-/// The members' answers hold while this stays the same.
+/// The cached responses are valid for as long as this value stays the same.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct ComparisonInputs {
     pub(super) announcements: u64,

@@ -1,8 +1,15 @@
-//! Notices where the members' own files and flags make their users, targets or settings differ.
+//! Detects members whose users, backup targets or settings differ because of their local files and
+//! flags.
 //!
-//! A node asks the others with the call `in-effect` when it starts, when the members change, and
-//! when its own settings do. It then sends `{"changed":true}`, so that they ask too. Once all have
-//! answered, an idle cluster sends nothing.
+//! Such a difference often has no effect until another member becomes leader, so it is reported
+//! early: in the log, and as a finding (a diagnosed problem) of `doctor`.
+//!
+//! The thread `differences` fetches each member's effective settings with the node-to-node call
+//! `in-effect`. It does so at startup, when the membership changes, and when this node's own
+//! settings change. In those cases it sends `{"changed":true}`, which makes the other members fetch
+//! the settings too. Once all members have responded, an idle cluster sends nothing.
+//!
+//! `compare` and `disks` evaluate the responses, and `cache` stores them.
 
 pub(in crate::api) mod compare;
 mod disks;
@@ -25,10 +32,11 @@ use crate::findings::Finding;
 use crate::node::Member;
 use crate::os::{self, Sleeper, Worker};
 
-/// A change reaches all logs within two of these pauses, and an idle node rarely wakes for them.
+/// The polling interval of the thread. A change is logged on all members within two intervals, and
+/// an idle node rarely wakes.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 
-/// The status with which a release refuses a call that it does not know.
+/// The HTTP status with which an older release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;
 
 #[derive(Serialize, Deserialize)]
@@ -43,7 +51,7 @@ struct InEffectAnswer {
 }
 
 impl Api {
-    /// Answers the call `in-effect`.
+    /// Handles the call `in-effect` from another member.
     pub(crate) fn answer_in_effect(&self, question: &Value) -> Value {
         if InEffectQuestion::deserialize(question).is_ok_and(|it| it.changed) {
             self.known_settings.announcements.fetch_add(1, Ordering::Relaxed);
@@ -54,6 +62,8 @@ impl Api {
         })
     }
 
+    /// Summarises this node's effective settings. Retries if the cluster's settings change
+    /// meanwhile, so that the summary matches its version.
     fn settings_in_effect(&self) -> SettingsInEffect {
         loop {
             let state = self.node.cluster_state().get();
@@ -75,17 +85,17 @@ impl Api {
         ComparisonInputs {
             announcements: self.known_settings.announcements.load(Ordering::Relaxed),
             members: self.node.cluster().members,
-            // The renewal of a lock is no reason to ask.
+            // Ignore the version, because renewing a lock raises it without changing any setting.
             own: SettingsInEffect { version: 0, ..self.settings_in_effect() },
         }
     }
 
-    /// Asks these members now, and leaves out those that do not answer.
+    /// Fetches the settings of `members` now, omitting those that do not respond.
     pub(in crate::api) fn ask_settings(&self, members: &[&Member]) -> Vec<MemberSettings> {
         self.exchange_settings(members, &BTreeSet::new())
     }
 
-    /// Like [`Self::ask_settings`], and announces a change to the members in `untold`.
+    /// Like [`Self::ask_settings`], but also announces a change to the members in `to_notify`.
     fn exchange_settings(
         &self,
         members: &[&Member],
@@ -102,6 +112,7 @@ impl Api {
         })
     }
 
+    /// Fetches one member's settings. Returns `None` if the member does not respond.
     fn settings_of(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
         let in_effect: Option<SettingsInEffect> = if id == self.node.cluster().id {
@@ -120,22 +131,24 @@ impl Api {
         Some(MemberSettings { id, is_voter, has_targets, in_effect })
     }
 
-    /// The members' settings for a frequent probe. It asks only if something has just changed.
+    /// Returns the members' settings for a frequent probe. Uses the cached responses unless
+    /// something has changed since they were fetched.
     pub(super) fn recent_settings(&self) -> Vec<MemberSettings> {
         let (then, answers) = os::lock(&self.known_settings.last).clone();
         let now = self.comparison_inputs();
         if now == then { answers } else { self.ask_settings(&Vec::from_iter(now.members.values())) }
     }
 
-    /// The differences that the thread has last found.
+    /// Returns the differences in the responses that the thread fetched last.
     pub(super) fn known_differences(&self) -> Vec<Finding> {
         differences(&os::lock(&self.known_settings.last).1)
     }
 }
 
-/// Starts the thread. Dropping the result stops it.
+/// Starts the thread `differences`, which stops when the returned `Worker` is dropped.
 pub(crate) fn watch_differences(api: &Arc<Api>) -> io::Result<Worker> {
-    /// Enough for a thread that sleeps. A shutdown does not wait for a member that hangs.
+    /// Long enough to stop a sleeping thread. A shutdown must not wait for a call to a member that
+    /// hangs.
     const STOP_MAX: Duration = Duration::from_millis(100);
     let api = Arc::clone(api);
     Worker::spawn("differences", STOP_MAX, move |sleeper| watch(&api, sleeper))
@@ -158,7 +171,7 @@ fn watch(api: &Api, sleeper: &Sleeper) {
         if has_all {
             logged.retain(|text| found.iter().any(|it| it.text == *text));
         }
-        // An older release announces nothing, so it is asked again.
+        // An older release does not announce its changes, so it must be polled.
         is_complete = has_all && answers.iter().all(|it| it.in_effect.is_some());
         *os::lock(&api.known_settings.last) = (now, answers);
         for Finding { text, fix, .. } in found {

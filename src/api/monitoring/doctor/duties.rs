@@ -1,4 +1,8 @@
-//! Judges the work that only the leader does: backups, the archive and CDC.
+//! The health checks of `doctor` for the work that only the leader does: scheduled backups, the
+//! archive (the Raft log stored at a backup target) and change data capture (CDC).
+//!
+//! The checks are based on the leader's report, and produce findings (problems or notes, each with
+//! a suggested fix).
 
 use super::reports::{ArchiveReport, CdcReport, MemberReport, TargetReport, milliseconds};
 use super::{ClusterFacts, count, span};
@@ -9,10 +13,12 @@ use crate::findings::check::HealthCheck;
 use crate::findings::{Finding, FindingKind, Tone};
 use crate::os;
 
-/// Each loss takes a sentence. The status lists them all.
+/// The number of losses in the archive that are described, at one sentence each. `/status` lists
+/// them all.
 const LOSSES_SHOWN_MAX: usize = 3;
 
-/// A backup may hang if it is so many milliseconds late, or takes so much longer than the last.
+/// A backup is suspected of hanging if it is overdue by this many milliseconds, or runs this much
+/// longer than the previous backup.
 const LATE_MAX: i64 = 300_000;
 
 const NO_TARGET: &str =
@@ -21,7 +27,7 @@ const NO_TARGET: &str =
 const ADD_TARGET: &str =
     "choose a URL such as s3://BUCKET/app or file:///mnt/nas/app; then: quorlite backups add URL";
 
-/// The leader's findings that belong to the check of the archive.
+/// The kinds of the leader's findings that belong to the archive check instead of the backup check.
 const OF_ARCHIVE: [FindingKind; 2] = [FindingKind::LostMoments, FindingKind::LogNotStored];
 
 pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<HealthCheck> {
@@ -47,7 +53,8 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<Heal
             let fix = "give it their -auto-backup, or, on their box: quorlite settings import";
             check.add(FindingKind::BackupsStopped, why, fix);
         } else {
-            // Monitors know the id that this finding had before it could be accepted.
+            // The empty value keeps the id that this finding had before it could be accepted, which
+            // monitoring systems rely on.
             check.push(Finding::new(FindingKind::NoBackups, NO_TARGET, ADD_TARGET).same_while(""));
         }
         all.push(check);
@@ -68,7 +75,8 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<Heal
     all
 }
 
-/// A leader before 0.3.0 tells only an alarm and an age.
+/// The check to show when there is no full report from a leader. A leader before release 0.3.0
+/// reports only an alarm and the age of the last verified backup.
 fn unknown(leader: &MemberReport) -> HealthCheck {
     let age = leader.verified_age_ms;
     let age = age.map(|age| format!(" The last verified backup is {} old.", span(age)));
@@ -104,7 +112,7 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
     let mut found = target.findings();
     found.retain(|it| !OF_ARCHIVE.contains(&it.kind));
     if let Some(why) = &target.last_error {
-        // The failure is the cause of the doubt.
+        // The failure is the cause of `BackupInDoubt`, so report only the failure.
         found.retain(|it| it.kind != FindingKind::BackupInDoubt);
         check.push(target_finding(
             FindingKind::BackupFailed,
@@ -119,7 +127,8 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
     check
 }
 
-/// What a target lacks although nothing has failed. The next backup is `late` by milliseconds.
+/// Returns what is wrong with a target although no backup has failed. `late` is the number of
+/// milliseconds by which the next backup is overdue, or `None` if that is unknown.
 fn shortcoming(target: &TargetReport, late: Option<i64>) -> Option<(FindingKind, &'static str)> {
     Some(if late > Some(LATE_MAX) {
         (FindingKind::BackupLate, "the next one is late, so the target may hang")
@@ -141,7 +150,7 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
     }
     let losses = log.lost.iter().filter_map(|loss| loss.text.as_ref());
     detail.extend(losses.take(LOSSES_SHOWN_MAX).map(|text| format!("{text}.")));
-    // To keep the key off the nodes is a choice that the manual recommends.
+    // This is not a problem, because the manual recommends keeping the key off the nodes.
     let lacks_key = target.encrypt.off_without_identity.is_some();
     if lacks_key {
         detail.push("Only quorlite verify with the key can prove it.".to_owned());
@@ -154,7 +163,8 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
     } else if log.timeline.is_none() {
         check.push(target_finding(FindingKind::ArchiveStarting, "it has no first backup yet"));
     } else if !lacks_key && let Some(why) = &log.not_proven_because {
-        // The reason may count free bytes.
+        // The explanation may contain a number of free bytes. Drop the digits, so that an
+        // acceptance survives changes in that number.
         let reason = why.replace(|letter: char| letter.is_ascii_digit(), "");
         let found = target_finding(FindingKind::NotProven, &format!("it is not proven: {why}"));
         check.push(found.same_while(reason));

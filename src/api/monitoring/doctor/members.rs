@@ -1,4 +1,8 @@
-//! Judges one member: whether it keeps up, and its disk, clock, port and files.
+//! The health check of `doctor` for one member: whether it is reachable and keeps up with the
+//! leader, and the state of its disk, clock, HTTP port and configuration files.
+//!
+//! The check produces findings (problems or notes, each with a suggested fix). `identified_by` sets
+//! the value that must stay unchanged for an operator's acceptance of a finding to remain valid.
 
 use super::reports::{MemberReport, ProbedMember};
 use super::{ClusterFacts, count, span};
@@ -8,13 +12,15 @@ use crate::findings::{Finding, FindingKind, Tone};
 use crate::node::{SET_SINCE, SKEW_MAX};
 use crate::util::advice::advice;
 
-/// Members are asked at slightly different moments, so a busy one always seems a little behind.
+/// The number of entries by which a member may lag. Members are probed at slightly different times,
+/// so in a busy cluster they always appear to lag a little.
 const BEHIND_MAX: u64 = 10_000;
 
-/// A disk fills up if less than this part of it is free. That leaves time to act.
+/// A disk counts as filling up if less than one part in this many is free, which leaves time to
+/// act.
 const FREE_SHARE_MIN: u64 = 10;
 
-/// On a large disk, so many free bytes leave that time too.
+/// On a large disk, this many free bytes leave enough time, even if they are a smaller share.
 const FREE_BYTES_ENOUGH: u64 = 512 << 20;
 
 pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthCheck {
@@ -78,7 +84,7 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthChec
         check.add(FindingKind::OpenHttp, &why, fix);
     }
     judge_files(&mut check, report);
-    // A replica takes no backups.
+    // `OutOfReach` is irrelevant on a read replica, which takes no backups.
     for found in
         report.findings.iter().filter(|it| node.voter || it.kind != FindingKind::OutOfReach)
     {
@@ -87,7 +93,7 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthChec
     check
 }
 
-/// Says how far back a member's local past reaches.
+/// Describes how far back a member's undo log reaches.
 fn reach(report: &MemberReport) -> String {
     let Some(past) = &report.past else { return String::new() };
     match (past.oldest_entry, past.oldest_unix_ms.zip(report.clock())) {
@@ -101,7 +107,8 @@ fn reach(report: &MemberReport) -> String {
 }
 
 fn judge_files(check: &mut HealthCheck, report: &MemberReport) {
-    // A target that is not run is in both lists, because release 0.5.0 reads only this one.
+    // A backup target that is not running appears in both `file_errors` and `findings`, because
+    // release 0.5.0 reads only the former. Report it once.
     for why in
         report.file_errors.iter().filter(|why| report.findings.iter().all(|it| it.text != **why))
     {
@@ -126,7 +133,7 @@ fn judge_files(check: &mut HealthCheck, report: &MemberReport) {
 
 fn judge_disk(check: &mut HealthCheck, node: &ProbedMember) {
     let disk = &node.report.disk;
-    // A backup, a repair and a large change each need room for another copy of the database.
+    // A backup, a repair and a large change each need free space for another copy of the database.
     let for_work =
         disk.free_bytes_min.saturating_mul(2).saturating_add(disk.database_bytes.unwrap_or(0));
     let wanted = for_work.max((disk.bytes / FREE_SHARE_MIN).min(FREE_BYTES_ENOUGH));
@@ -152,7 +159,7 @@ fn judge_disk(check: &mut HealthCheck, node: &ProbedMember) {
     check.push(Finding::new(FindingKind::DiskErrors, &why, fix).same_while(errors));
 }
 
-/// Compares a member's clock with the middle one of those that were set.
+/// Compares a member's clock with the median of the members' clocks that have been set.
 fn clock_fault(facts: &ClusterFacts<'_>, report: &MemberReport) -> Option<Finding> {
     let fix = "set the clock of the box that is wrong, such as by: timedatectl set-ntp true";
     let found = |why: &str, how| Finding::new(FindingKind::WrongClock, why, fix).same_while(how);

@@ -1,7 +1,13 @@
-//! Lists the cluster's findings from its members' reports, for `/doctor`, `/metrics` and the
-//! console.
+//! Diagnoses the cluster from its members' reports, for `/doctor`, `/metrics` and the web console.
 //!
-//! This module does no I/O. What is not known never counts as good.
+//! `overview` collects the reports and calls `diagnose`, which runs a series of health checks. Each
+//! check yields findings: problems or notes, each with a suggested fix. An operator can accept a
+//! finding, which silences it until the risk changes (see `Finding::identified_by`).
+//!
+//! This file has the checks of the cluster as a whole. `leader_tasks` checks backups, the archive
+//! and CDC, `members` checks each member, and `reports` defines the input.
+//!
+//! This module does no I/O. A state that is unknown never counts as healthy.
 
 mod duties;
 mod members;
@@ -22,7 +28,7 @@ use crate::findings::check::{
 use crate::findings::{AcceptedFindings, Finding, FindingKind, Tone};
 use crate::util::advice::advice;
 
-/// All that the judgement rests on.
+/// All the input for the diagnosis.
 pub(super) struct ClusterFacts<'a> {
     leader: Option<&'a str>,
     superseded: Option<&'a str>,
@@ -30,7 +36,7 @@ pub(super) struct ClusterFacts<'a> {
     is_removed: bool,
     last_removed: &'a str,
     nodes: Vec<ProbedMember>,
-    /// The asked node, if it is no member.
+    /// The id of the node that received the request, if that node is not a member.
     outsider: Option<&'a String>,
     settings: &'a [MemberSettings],
 }
@@ -63,7 +69,7 @@ impl<'a> ClusterFacts<'a> {
     }
 }
 
-/// Returns the body of `/doctor`, and the findings in it.
+/// Runs all checks. Returns the body of `/doctor`, and a flat list of its findings.
 pub(super) fn judge(
     facts: &ClusterFacts<'_>,
     accepted: &AcceptedFindings,
@@ -92,7 +98,8 @@ pub(super) fn judge(
             is_present: now.is_some(),
         }
     });
-    // The cluster outlives a member, so the trouble of one is only a warning for the whole.
+    // The cluster survives the loss of a member, so one member's problem is only a warning for the
+    // cluster.
     let least = if problems.is_empty() { Tone::Good } else { Tone::Warn };
     let title = match facts.leader {
         _ if facts.superseded.is_some() => "Another node has taken over",
@@ -150,7 +157,7 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     } else if facts.nodes.len() == 1 {
         check = HealthCheck::new("Majority", Tone::Neutral, "one node", &detail);
     } else if (voters, facts.nodes.len()) == (1, 2) {
-        // Two boxes can do no better, and are safer than one.
+        // This is the best setup for two hosts, and it is safer than a single host.
         check = HealthCheck::new("Majority", Tone::Neutral, "one voter and a replica", &detail);
     } else if up == needed {
         check.push(no_spare_voter(facts));
@@ -175,7 +182,8 @@ fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
         "on two boxes, make one a replica (see quorlite help two-boxes); or start a third voter \
          with -join or, in a cluster of init, after: quorlited join TOKEN DIR"
     };
-    // The same two voters are left when a third has come, has died and was reaped.
+    // Tie an acceptance to the last removed member, because the same two voters remain after a
+    // third has joined, failed and been removed automatically.
     Finding::new(FindingKind::FewVoters, why, fix).same_while(facts.last_removed)
 }
 
@@ -204,7 +212,7 @@ fn settings(facts: &ClusterFacts<'_>) -> HealthCheck {
     check
 }
 
-/// Notes that all targets are folders, and that no two voters have the same disk there.
+/// Returns a note if all backup targets are directories and no two voters have the same disk there.
 fn separate_disks(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let (mut voters, mut seen) = (0, Vec::new());
     for member in facts.settings.iter().filter(|it| it.is_voter) {
@@ -244,11 +252,12 @@ fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {
     check
 }
 
-/// Writes milliseconds for people.
+/// Formats a duration in milliseconds as words.
 fn span(milliseconds: i64) -> String {
     duration::in_words(Duration::from_secs((milliseconds / 1000).max(1).unsigned_abs()))
 }
 
+/// Formats a number and a noun, which is put in the plural if needed.
 fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -1,4 +1,7 @@
-//! What the members say of themselves. Any field may be missing, because releases differ.
+//! The JSON types of the reports that members send about themselves, which are the input for
+//! `doctor`.
+//!
+//! Any field may be missing, because the members may run different releases.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +25,14 @@ pub(crate) struct Overview {
     #[serde(skip_serializing)]
     pub(crate) is_removed: bool,
     pub(crate) last_removed: Option<String>,
-    /// A [`MemberReport`] by node id, with all fields that the member has sent.
+    /// The [`MemberReport`] of each node id, kept as JSON so that it has all fields that the member
+    /// sent.
     pub(crate) members: BTreeMap<String, Value>,
     pub(crate) last_hour: Value,
     pub(crate) doctor: Judgement,
 }
 
-/// What a probe has found of a member, and its report.
+/// The result of probing a member, together with that member's report.
 pub(super) struct ProbedMember {
     pub(super) id: String,
     pub(super) voter: bool,
@@ -47,7 +51,7 @@ impl ProbedMember {
         Self {
             id: node.id,
             voter: node.voter,
-            // It answers, but it cannot vote or hold a write.
+            // A removed member responds, but it cannot vote or store a write.
             reachable: node.reachable && !report.is_removed,
             error: node.error.unwrap_or_default(),
             behind: node.behind.unwrap_or(0),
@@ -59,21 +63,21 @@ impl ProbedMember {
     }
 }
 
-/// A member as in `/overview`.
+/// A member's report on itself, as shown in `/overview`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberReport {
-    /// `None` if the member has given no report.
+    /// `None` if the member has not sent a report.
     pub(crate) id: Option<String>,
     pub(crate) leads: bool,
     pub(crate) time: Option<String>,
     pub(crate) started: String,
     pub(crate) not_ready: Option<String>,
-    /// Whether the cluster has removed it. Another data directory may have its id now.
+    /// Whether the cluster has removed this node. Another data directory may have its id now.
     pub(crate) is_removed: bool,
     pub(crate) locks_hidden: bool,
     pub(crate) has_backups: bool,
-    /// The committed entries that each follower lacks.
+    /// The number of committed entries that each follower is missing.
     pub(crate) lacking: BTreeMap<String, u64>,
     pub(crate) disk: DiskReport,
     pub(crate) past: Option<PastReport>,
@@ -84,17 +88,17 @@ pub(crate) struct MemberReport {
     pub(crate) file_errors: Vec<String>,
     pub(crate) has_ignored_edits: bool,
     pub(crate) is_join_user_refused: bool,
-    /// Those that only the member itself can see.
+    /// The problems and notes that only the member itself can detect.
     pub(crate) findings: Vec<Finding>,
-    /// These two are parts of sections of `/status`, which a member sends whole.
+    /// This field and `cdc` are subsets of sections of `/status`, which a member sends in full.
     #[serde(skip_serializing)]
     pub(crate) backups: Option<Vec<TargetReport>>,
     #[serde(skip_serializing)]
     pub(crate) cdc: Option<CdcReport>,
-    /// Why there is no report.
+    /// The reason why there is no report.
     #[serde(skip_serializing)]
     pub(crate) unknown: Option<String>,
-    /// A leader before 0.3.0 tells only these two.
+    /// A leader before release 0.3.0 reports only this field and `verified_age_ms`.
     #[serde(skip_serializing)]
     pub(crate) alarm: Option<String>,
     #[serde(skip_serializing)]
@@ -107,6 +111,7 @@ impl MemberReport {
         Option::deserialize(report).map_or_else(unread, Option::unwrap_or_default)
     }
 
+    /// Returns the member's clock in milliseconds since the Unix epoch.
     pub(super) fn clock(&self) -> Option<i64> {
         milliseconds(self.time.as_deref())
     }
@@ -129,7 +134,7 @@ pub(crate) struct PastReport {
     pub(crate) bytes: u64,
     pub(crate) oldest_entry: Option<u64>,
     pub(crate) oldest_unix_ms: Option<i64>,
-    /// How to get room from it.
+    /// Advice on how to free disk space by shrinking the undo log.
     pub(crate) advice: Option<String>,
 }
 
@@ -162,13 +167,14 @@ pub(crate) struct TargetReport {
     doubt: Option<String>,
     keep_warning: Option<String>,
     warning: Option<String>,
-    /// A leader before 0.5.0 lacks this key, which is not the same as `null`.
+    /// A leader before release 0.5.0 omits this key, which must be distinguished from `null`.
     #[serde(deserialize_with = "present")]
     present_warning: Option<Value>,
 }
 
 impl TargetReport {
-    /// What the leader has found. Up to release 0.5.0, it has a key for each text.
+    /// Returns the leader's findings for this target. Up to release 0.5.0, a leader sends a
+    /// separate key for each kind instead of a list.
     pub(super) fn findings(&self) -> Vec<Finding> {
         if let Some(all) = &self.findings {
             return all.clone();
@@ -210,11 +216,12 @@ pub(super) struct LossReport {
     pub(super) text: Option<String>,
 }
 
+/// Deserialises a field that is present as `Some`, even if its value is `null`.
 fn present<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(field).map(Some)
 }
 
-/// Reads a time as milliseconds since 1970.
+/// Parses a timestamp into milliseconds since the Unix epoch.
 pub(super) fn milliseconds(time: Option<&str>) -> Option<i64> {
     time?.parse().ok().map(Timestamp::as_millisecond)
 }

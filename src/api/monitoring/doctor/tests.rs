@@ -1,4 +1,5 @@
-//! Changes one value of a healthy cluster of three at a time.
+//! Tests of the diagnosis. Each case changes one value in the reports of a healthy three-node
+//! cluster.
 
 use serde::Deserialize as _;
 use serde_json::{Value, json};
