@@ -1,6 +1,11 @@
-//! Tells the cluster which stored states a restored file descends from.
+//! Records and recovers the origin of a restored file: the database states that it descends from.
 //!
-//! Without that, its next backups would count as a timeline that has diverged from the old one.
+//! Every database has a *lineage*, the list of its ancestor states, by which backups are ordered.
+//! When the client loads a file, it sends the file's origin to the cluster. Otherwise the cluster's
+//! next backups would appear to have diverged from the earlier ones.
+//!
+//! The origin comes from an extended attribute, which `restore` sets on a file that it writes from
+//! a backup target, and from the file's sidecar (the metadata file `FILE.json`).
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -11,26 +16,29 @@ use super::sidecar::Sidecar;
 use crate::db::lineage::{Ancestor, Lineage, SOURCES_MAX};
 use crate::os;
 
-/// An extended attribute needs no second file, and follows a rename.
+/// The extended attribute that holds the origin. Unlike a second file, it survives a rename.
 const ATTRIBUTE: &str = "user.quorlite.origin";
 
-/// More than the text of any lineage.
+/// An upper bound on the length of a lineage's text.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
-/// Notes the origin of a file that was written from a target, if its file system can.
+/// Records the origin of a file that was written from a backup target. Does nothing if the file
+/// system has no extended attributes.
 pub(super) fn write_attribute(file: &Path, origin: &Lineage) {
     let text = format!("{origin}{}", stamp(file).unwrap_or_default());
     setxattr(file, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()).ok();
 }
 
-/// The last word of the attribute, which a lineage ignores. An edit of the file changes it.
+/// Returns the last word of the attribute: the file's size and modification time, which reveal a
+/// later edit. `Lineage::parse` ignores this word.
 fn stamp(file: &Path) -> Option<String> {
     let found = os::fs::metadata(file).ok()?;
     Some(format!(",stamp-{}-{}-{}", found.len(), found.mtime(), found.mtime_nsec()))
 }
 
-/// The origin of a file that [`write_attribute`] has marked, or that has a sidecar. A file that may
-/// have been edited names no sources, because it may lack some of their writes.
+/// Returns the origin of a file from the attribute that [`write_attribute`] has set, and from its
+/// sidecar. If the file may have been edited, the origin omits the sources (the exact states that
+/// the file was made from), because some of their writes may be missing from it.
 pub(super) fn of_file(file: &Path, matches_sidecar: bool) -> Lineage {
     let mut text = [0; TEXT_BYTES_MAX];
     let length = getxattr(file, ATTRIBUTE, &mut text).unwrap_or(0);

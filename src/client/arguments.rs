@@ -1,7 +1,8 @@
-//! Defines the commands and their shared options.
+//! Defines the client's commands and their shared options, and parses the command line.
 //!
 //! `clap` derives parsing, help, completions and the manual from these definitions. Each command
-//! defines its own options in its module. A new command needs an example, and a group in `help`.
+//! defines its own options in its module. A new command needs an example, and must be added to a
+//! group in `client::help`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -170,7 +171,8 @@ pub(super) fn definition() -> clap::Command {
     help::with_overview(Arguments::command())
 }
 
-/// Parses a command line that starts with the program name. The name `sqlite3` is that command.
+/// Parses a command line that starts with the program name. If the program was invoked under the
+/// name `sqlite3`, the line is parsed as `quorlite sqlite3 ...`.
 pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
     let mut words = words.to_vec();
     if words.first().is_some_and(|name| Path::new(name).ends_with("sqlite3")) {
@@ -180,14 +182,15 @@ pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
     let is_sqlite3 = |start: &[OsString]| {
         matches!(parse_plain(start), Ok(Arguments { command: Some(Command::Sqlite3(_)), .. }))
     };
-    // An action has no help of its own, so `help backups add` asks for that of `backups`.
+    // An action such as `add` has no separate help, so `help backups add` shows the help of
+    // `backups`.
     if let [program, help, command, _, ..] = &words[..]
         && help == "help"
         && definition().find_subcommand(command).is_some()
     {
         return parse_plain(&[program.clone(), command.clone(), "--help".into()]);
     }
-    // `clap` would read its option -ascii as our -a scii.
+    // Insert `--` after `sqlite3`, because `clap` would parse sqlite3's `-ascii` as our `-a scii`.
     match (1..words.len()).find(|at| words[at - 1] == "sqlite3" && is_sqlite3(&words[..*at])) {
         Some(at) if ["-h", "-help", "--help"].iter().any(|it| words[at] == *it) => {
             words[at] = "--help".into();
@@ -206,8 +209,9 @@ pub(super) fn matches(words: &[OsString]) -> Result<clap::ArgMatches, clap::Erro
     definition().try_get_matches_from(words).or_else(|error| match_numbers(words, error))
 }
 
-/// Tries again with marks before the negative numbers. `clap` takes -.5 and -1e-05 for options.
-/// The first `error` stands unless all of them are parameters of a statement.
+/// Parses again with a marker before each negative number, because `clap` mistakes `-.5` and
+/// `-1e-05` for options. Returns the original `error` unless all marked words turn out to be
+/// parameters of a statement.
 fn match_numbers(words: &[OsString], error: clap::Error) -> Result<clap::ArgMatches, clap::Error> {
     let (mut words, mut marks) = (words.to_vec(), 0);
     for word in &mut words {
@@ -223,7 +227,8 @@ fn match_numbers(words: &[OsString], error: clap::Error) -> Result<clap::ArgMatc
     if taken == marks { Ok(matches) } else { Err(error) }
 }
 
-/// No option is a digit, so the start is enough. The rest may have a comma or a line break.
+/// Checks only the start of the word, which is enough because no option is a digit. The rest may
+/// contain a comma or a line break.
 fn is_negative_number(word: &str) -> bool {
     let digits = word.strip_prefix("-.").or(word.strip_prefix('-')).unwrap_or_default();
     digits.starts_with(|first: char| first.is_ascii_digit())

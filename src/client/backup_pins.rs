@@ -1,4 +1,8 @@
-//! `backups now --pin` and `backups unpin`.
+//! The commands `backups now --pin NAME` and `backups unpin NAME`.
+//!
+//! A pin is a named backup that retention does not remove. It is stored at each target (a
+//! configured destination of scheduled backups). The leader normally does the work, but with
+//! `--from` the client deletes a pin directly at the targets.
 
 use std::path::Path;
 
@@ -18,7 +22,8 @@ pub(super) fn pin(name: &PinName, session: &mut Session) -> Result<Value, Failur
     ask_leader("POST", name, session)
 }
 
-/// Deletes a pinned backup through the cluster, or directly at the targets of `from`.
+/// Deletes a pinned backup through the cluster, or directly at the targets that `from` specifies.
+/// Returns a JSON report with the outcome at each target.
 pub(super) fn unpin(
     name: &str,
     from: Option<&Path>,
@@ -33,7 +38,7 @@ pub(super) fn unpin(
         return ask_leader("DELETE", &name, session);
     }
     let remove = |spec: backup::TargetSpec| {
-        // The user has given credentials that may delete, as for `prune`.
+        // As for `prune`, the user has supplied credentials that are allowed to delete.
         let (result, backup, error) = match backup::remove_pin(&spec.location, &name, false) {
             Ok(true) => ("deleted", Some(name.to_string()), None),
             Ok(false) => ("absent", None, None),

@@ -1,11 +1,12 @@
+//! Commands that wait for the backup targets (the configured destinations of scheduled backups):
 //! `backups sync`, `backups accept`, and the wait of `backups add` for the first backups.
 //!
-//! The members first write their queues. A member may have lost queued writes if it has given up a
-//! batch, as in a failover, or has crashed with its queue in use since the last sync. That fails
-//! one sync. Writes with `wait` do not count.
+//! All three send one long-running request to the leader, and repeat it if the leader changes. If
+//! `add` ends through a timeout or a signal, it reports whether the cluster has stored the target.
 //!
-//! The commands wait through a change of leader. If `add` ends by its timeout or by a signal, it
-//! says whether the cluster has the target.
+//! Before a sync, the members flush their queues of queued writes. A member may have lost queued
+//! writes if, since the last sync, it has abandoned a batch (as in a failover) or crashed while its
+//! queue was in use. Such a loss makes one sync fail. Queued writes with `wait` do not count.
 
 use std::io::Write as _;
 use std::thread;
@@ -28,13 +29,13 @@ use crate::util::advice::advice;
 
 const ROUTE: &str = "backups/sync";
 
-/// How long the leader may work. A terabyte takes some hours over a slow line.
+/// Default time limit for the leader's work. A terabyte takes some hours over a slow link.
 pub(super) const WORK_MAX: Duration = Duration::from_hours(24);
 
-/// How long a cluster may stay without a leader. An election takes a few seconds.
+/// How long to keep retrying while there is no leader. An election takes a few seconds.
 const FAILOVER_MAX: Duration = Duration::from_secs(45);
 
-/// The pause between two attempts, and between two questions about the progress.
+/// The pause between two attempts, and between two progress requests.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const NOT_SYNCED: &str = "the targets may lack acknowledged writes. The leader goes on trying";
@@ -54,6 +55,7 @@ pub(super) struct SyncOptions {
 }
 
 impl SyncOptions {
+    /// Waits until the targets have all acknowledged writes.
     pub(super) fn sync(self, session: &mut Session) -> Result<(), Failure> {
         interrupt::set_progress_message(NOT_SYNCED.to_owned());
         self.run(&SyncRequest::default(), NOT_SYNCED, session, &mut |answer| answer)
@@ -66,8 +68,10 @@ impl SyncOptions {
         self.run(&request, NOT_ACCEPTED, session, &mut |answer| answer)
     }
 
-    /// Waits until a backup at each of the `targets` in `added`, the server's answer, has been read back.
-    /// It runs `announce` first, once a signal would say what is left.
+    /// Waits until a backup has been read back from each of the newly added `targets`. `added` is
+    /// the server's response to adding them.
+    ///
+    /// `announce` runs first, but only after the message for an interrupting signal has been set.
     pub(super) fn read_back(
         self,
         added: &Value,
@@ -89,7 +93,8 @@ impl SyncOptions {
         })
     }
 
-    /// `left` says what a failure leaves behind.
+    /// Sends the request and prints the outcome for each target. `aftermath` describes the state
+    /// that a failure leaves behind. `to_json` converts the response into the `--json` output.
     fn run(
         self,
         request: &SyncRequest,
@@ -131,6 +136,7 @@ impl SyncOptions {
         why.map_or(Ok(()), |why| Err(Failure::refused(why)))
     }
 
+    /// Like `send`, but a second thread polls the progress and shows it in the spinner.
     fn ask_with_progress(self, body: &str, session: &mut Session) -> Result<Value, Failure> {
         let spinner = &session.terminal.spinner("backing up");
         let mut settings = session.client.settings().clone();
@@ -149,7 +155,7 @@ impl SyncOptions {
         })
     }
 
-    /// Asks again when the leader changes.
+    /// Sends the request, and repeats it when the leader changes.
     fn ask(self, body: &str, client: &mut Client) -> Result<Value, Failure> {
         let (began, time_max) = (Instant::now(), self.timeout.unwrap_or(WORK_MAX));
         let mut failing_since = None;
@@ -171,7 +177,7 @@ impl SyncOptions {
                 let time = duration::print(time_max);
                 return Err(Failure::not_ready(format!("not done after {time} ({failure})")));
             }
-            // Only a leader works for so long.
+            // A request that ran this long must have reached a leader, so restart the timer.
             failing_since.take_if(|_| asked.elapsed() > FAILOVER_MAX);
             let is_over = failing_since.get_or_insert_with(Instant::now).elapsed() > FAILOVER_MAX;
             if failure.status != Status::NotReady || is_over {
@@ -182,8 +188,9 @@ impl SyncOptions {
     }
 }
 
+/// Parses the JSON report about the targets, even if some of them have failed.
 pub(super) fn report_in(mut response: ServerResponse) -> Result<Value, Failure> {
-    // With this status, the body says which target has failed.
+    // With status 424, the body reports which target has failed.
     if response.status == 424 {
         response.status = 200;
     }

@@ -1,4 +1,9 @@
-//! `backups add`, `backups remove` and `backups targets`: the cluster's backup targets.
+//! The commands `backups add`, `backups resume`, `backups remove` and `backups targets`.
+//!
+//! A target is a configured destination of scheduled backups: a directory, a bucket or a command.
+//! These commands change or list the targets that the cluster stores for all its members. `add`
+//! reads the targets from a URL or a file, sends them to the cluster, and waits until a backup has
+//! been read back from each.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -41,13 +46,13 @@ pub(super) struct AddTargetOptions {
     pub(super) timeout: Option<Duration>,
 }
 
-/// The answer to a question.
+/// The response that lists the targets a node uses.
 #[derive(Deserialize)]
 struct TargetsInEffect {
     targets: Vec<TargetSummary>,
 }
 
-/// The answer to a change.
+/// The response to adding or removing targets.
 #[derive(Deserialize)]
 struct ChangedTargets {
     targets: Vec<TargetOutcome>,
@@ -56,6 +61,7 @@ struct ChangedTargets {
 }
 
 impl AddTargetOptions {
+    /// Whether any option is given that only `backups add` and `backups resume` accept.
     pub(super) fn is_given(&self) -> bool {
         self.force || self.allow_cleartext || self.url.is_given()
     }
@@ -81,7 +87,7 @@ impl AddTargetOptions {
         Ok(())
     }
 
-    /// Adds the targets that a lost `cluster` had.
+    /// Adds the targets that the lost cluster `cluster` had.
     pub(super) fn resume(
         &self,
         cluster: &str,
@@ -111,7 +117,8 @@ impl AddTargetOptions {
         let added = answer?;
         read.notices.iter().for_each(warn);
         let changed: ChangedTargets = backups::read(&added)?;
-        // In JSON, one document follows at the end.
+        // With `--json`, `report` prints only warnings, because a single document follows at the
+        // end.
         let announce = |session: &mut Session| changed.report(as_json, session);
         let options = SyncOptions { timeout: self.timeout, as_json };
         match options.read_back(&added, &changed.targets, announce, session) {
@@ -122,9 +129,11 @@ impl AddTargetOptions {
     }
 }
 
-/// The server gets the defaults of a URL as if they were stated, so the client must ask for them.
+/// Fails if a URL's defaults would silently weaken a safeguard of an existing target, such as its
+/// retention. The client must check this, because the server receives the defaults as if the user
+/// had specified them.
 fn check_defaults(spec: &TargetSpec, session: &mut Session) -> Result<(), Failure> {
-    // The server reports what is invalid.
+    // The server reports invalid settings.
     let Some(new) = spec.safeguards().ok().filter(|it| !it.is_explicit()) else { return Ok(()) };
     let old = targets_in_effect(session)?.into_iter().find(|old| old.id == spec.id());
     match old.and_then(|old| new.lapses(&Safeguards::of_summary(&old)).first().copied()) {
@@ -133,10 +142,12 @@ fn check_defaults(spec: &TargetSpec, session: &mut Session) -> Result<(), Failur
     }
 }
 
+/// Tells the user what to keep in order to restore from these targets if the cluster is lost.
 fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
     let (kept, whole) = match TargetUrl::parse(source) {
         Ok(mut url) => {
-            // The variables of this machine may be lost with the cluster.
+            // Put these settings into the URL, because this machine's environment variables may be
+            // lost together with the cluster.
             for name in ["endpoint", "region"] {
                 if let Some(value) = json!(read.shared)[0]["sub"][name].as_str() {
                     url.add(name, value.to_owned()).ok();
@@ -154,7 +165,7 @@ fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
     )
 }
 
-/// The label of the cluster's target at a URL.
+/// Returns the label of the cluster's target at `url`.
 fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
     let wanted = ClusterTarget::of_url(url).map_err(|why| Failure::usage(why.to_string()))?;
     let found = targets_in_effect(session)?.into_iter().find(|it| it.id == wanted.id());
@@ -213,7 +224,8 @@ pub(super) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
 }
 
 impl ChangedTargets {
-    /// With `as_json`, it prints only the warnings.
+    /// Prints the outcome for each target and the warnings. With `as_json`, prints only the
+    /// warnings.
     fn report(&self, as_json: bool, session: &mut Session) -> Result<(), Failure> {
         if !as_json && !session.terminal.is_quiet {
             for target in &self.targets {

@@ -1,9 +1,12 @@
-//! The commands for scheduled backups.
+//! The commands for scheduled backups: `backups`, `verify` and `prune`.
 //!
-//! `backups` lists what the scheduled backups can restore. `backups now` takes them at once.
+//! The leader stores scheduled backups at targets (a directory, a bucket or a command). `backups`
+//! lists what can be restored from them, grouped by timeline (one line of history of the database),
+//! and `backups now` takes the backups immediately. Most other `backups` actions are dispatched to
+//! `backup_targets`, `backup_sync` and `backup_pins`.
 //!
-//! `verify` and `prune` look after the targets from another machine. With `--from`, they need no
-//! node. A target that fails does not keep them from the others.
+//! `verify` and `prune` maintain the targets from another machine, and need no running node if
+//! `--from` is given. A failure at one target does not stop them from processing the others.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -144,6 +147,7 @@ impl BackupsCommand {
         session::confirm(CLAIM)
     }
 
+    /// Lists the backups or, for `backups now` and `backups claim`, takes new ones.
     fn list_or_take(&self, session: &mut Session) -> Result<(), Failure> {
         let is_claim = self.action.as_deref() == Some("claim");
         let is_backup_now = is_claim || self.action.as_deref() == Some("now");
@@ -209,7 +213,8 @@ impl BackupsCommand {
     }
 }
 
-/// Takes the label and the error of each target. Fails with `status` if one has an error.
+/// Prints the errors among the `(label, error)` pairs of the targets. Fails with `status` if there
+/// are any.
 fn warn_of_errors<'t>(
     targets: impl Iterator<Item = (&'t String, &'t Option<String>)>,
     status: Status,
@@ -222,13 +227,13 @@ fn warn_of_errors<'t>(
     done
 }
 
-/// Reads an answer, which stays as it is for `--json`.
+/// Deserialises a JSON response without consuming it, so that `--json` can print it unchanged.
 pub(super) fn read<'a, T: Deserialize<'a>>(answer: &'a Value) -> Result<T, Failure> {
     T::deserialize(answer).map_err(|_| Failure::not_of_this_api())
 }
 
 fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
-    // A second backup does no harm, so it counts as a read.
+    // Taking a second backup does no harm, so the request may be retried like a read.
     let call = ClientCall::get(route).with_timeout(TimeoutPolicy::Transfer(WORK_MAX));
     let response = session
         .client
@@ -246,7 +251,8 @@ fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result
     super::backup_sync::report_in(response)
 }
 
-/// Scripts parse these lines, so only a terminal gets the manual's words.
+/// Prints the timelines, backups and pins of each target. Scripts parse these lines, so a pipe gets
+/// the released words (`history`, `copy`, `rival`) and only a terminal gets the manual's terms.
 fn write_inventory(
     found: &BackupInventory,
     is_terminal: bool,
@@ -290,7 +296,8 @@ fn write_inventory(
     if found.has_rivals { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
 }
 
-/// The columns between the kind and the name of a backup. `figures` are its bytes and its rows.
+/// Formats the columns between the kind and the name of a backup. `figures` holds its size in bytes
+/// and its number of rows.
 fn backup_facts(taken_at: Option<&str>, figures: [Option<u64>; 2], health: &str) -> String {
     let noun = if figures[1] == Some(1) { "row" } else { "rows" };
     let [bytes, rows] =
@@ -395,7 +402,8 @@ impl PruneCommand {
     }
 }
 
-/// A default, or minutes that may mean months, must not remove what the writer keeps for longer.
+/// Refuses to prune by a default retention, or by one in minutes where months may have been meant.
+/// Either could remove backups that the cluster is configured to keep for longer.
 fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
     if spec.has_default_keep {
         return Err(Failure::usage(
@@ -428,7 +436,7 @@ fn newest_manual_backup(spec: &TargetSpec) -> Option<PathBuf> {
     backups.max_by_key(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
 }
 
-/// Does `work` at each target and prints its result. The first failure gives the exit status.
+/// Runs `work` for each target and prints its result. The first failure determines the exit status.
 fn for_each_target(
     from: Option<&Path>,
     session: &mut Session,

@@ -1,7 +1,11 @@
-//! Lets Ctrl-C kill the request that is under way.
+//! Lets Ctrl-C kill the request that is running on the server.
 //!
-//! Each request for the database has a tag. The thread of the signals asks the cluster to kill
-//! that tag. The command then reads its own answer, which alone says what was written.
+//! Each database request carries a random *tag*. On Ctrl-C, the signal thread (`client::interrupt`)
+//! calls `handle_ctrl_c`, which asks the cluster to kill the work with that tag. The command then
+//! reads the response to its own request, because only that response tells what was written.
+//!
+//! After a Ctrl-C, a one-shot command exits, whereas the interactive shell abandons only its
+//! current input line.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -10,9 +14,9 @@ use super::ctrl_c;
 use super::failure::{Failure, Status};
 use crate::os;
 
-/// How long Ctrl-C tries to kill, and then how long it waits for the command's answer.
+/// How long Ctrl-C tries to kill the request, and then how long it waits for the response.
 pub(super) const CANCEL_WAIT_MAX: Duration = Duration::from_secs(5);
-/// A kill can overtake its request, so it is repeated.
+/// A kill can reach the server before its request does, so it is repeated at this interval.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 static STATE: Mutex<CancelState> = Mutex::new(CancelState {
@@ -29,31 +33,32 @@ pub(super) type TagKiller = Arc<dyn Fn(&str) -> KillReply + Send + Sync>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum KillReply {
     Killed,
-    /// It has not arrived, is committing, or has ended.
+    /// The request has not arrived yet, is already committing, or has ended.
     Missed,
-    /// The node is silent, or too old.
+    /// The node did not answer, or its release is too old to support kills.
     Failed,
 }
 
 struct CancelState {
     tag: Option<String>,
-    /// For the node of the latest request.
+    /// Sends the kill to the node that received the latest request.
     killer: Option<TagKiller>,
     has_transaction: bool,
-    /// Whether the terminal's shell runs a line. It outlives a Ctrl-C.
+    /// Whether the interactive shell is running an input line. The shell survives a Ctrl-C.
     is_in_line: bool,
     /// Set from a Ctrl-C until the command has stopped.
     is_pressed: bool,
 }
 
-/// Call it before each request for the database. After a Ctrl-C, the program ends instead.
+/// Must be called before each database request. After a Ctrl-C it never returns, unless the
+/// interactive shell is running.
 pub(super) fn begin_request(killer: TagKiller) {
-    // The shell may still have to roll back.
+    // The error is ignored, because the shell may still have to send a rollback.
     check().ok();
     os::lock(&STATE).killer = Some(killer);
 }
 
-/// Leaves the rest to the thread of the signals.
+/// Blocks forever, and lets the signal thread end the process.
 pub(super) fn await_exit() -> ! {
     os::lock(&STATE).is_pressed = false;
     loop {
@@ -61,11 +66,13 @@ pub(super) fn await_exit() -> ! {
     }
 }
 
+/// Returns the tag for the next request, creating one if necessary.
 pub(super) fn tag() -> String {
     os::lock(&STATE).tag.get_or_insert_with(|| format!("{:016x}", os::random_u64())).clone()
 }
 
-/// The cluster takes a later request with a killed tag for a repeat, and refuses it.
+/// Discards a tag that has been killed. The cluster would treat a later request with the same tag
+/// as a retry, and refuse it.
 pub(super) fn renew_tag() {
     os::lock(&STATE).tag = None;
 }
@@ -74,7 +81,8 @@ pub(super) fn note_transaction(is_open: bool) {
     os::lock(&STATE).has_transaction = is_open;
 }
 
-/// Ends the open transaction after a Ctrl-C, when no further request for the database is sent.
+/// Kills the open transaction, if any. Used after a Ctrl-C when no further database request will be
+/// sent.
 pub(super) fn kill_transaction() {
     let state = os::lock(&STATE);
     let (has_transaction, means) =
@@ -89,7 +97,8 @@ pub(super) fn is_pressed() -> bool {
     os::lock(&STATE).is_pressed
 }
 
-/// Keeps the rest of a line or file from running after a Ctrl-C.
+/// Prevents the rest of a line or file from running after a Ctrl-C. In that case it fails in the
+/// interactive shell, and never returns in any other command.
 pub(super) fn check() -> Result<(), Failure> {
     if !is_pressed() {
         return Ok(());
@@ -100,7 +109,7 @@ pub(super) fn check() -> Result<(), Failure> {
     Err(Failure::new(Status::Interrupted, "the rest was not run, because of Ctrl-C"))
 }
 
-/// Runs a line of the terminal's shell.
+/// Runs one input line of the interactive shell, during which Ctrl-C does not end the program.
 pub(super) fn in_line<T>(run: impl FnOnce() -> T) -> T {
     let reset = |is_in_line| {
         let mut state = os::lock(&STATE);
@@ -118,8 +127,10 @@ pub(super) fn in_line<T>(run: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Handles a Ctrl-C, and returns whether the program goes on. A read ends with its connection, so
-/// a program that ends kills only if it `is_writing`, or has a transaction.
+/// Handles a Ctrl-C, and returns whether the program continues.
+///
+/// A read is cancelled when its connection closes. A program that is about to exit therefore sends
+/// a kill only if it `is_writing`, or has an open transaction.
 pub(super) fn press(is_writing: bool) -> bool {
     let mut state = os::lock(&STATE);
     let Some((kill, tag)) = state.killer.clone().zip(state.tag.clone()) else { return false };
@@ -140,7 +151,7 @@ pub(super) fn press(is_writing: bool) -> bool {
         }
         std::thread::sleep(POLL_EVERY);
     }
-    // The request may have ended first, and have left its transaction open.
+    // The request may have finished before the kill, leaving its transaction open.
     if !is_in_line && reply == KillReply::Missed {
         kill_transaction();
     }

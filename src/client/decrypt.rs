@@ -1,6 +1,7 @@
-//! Decrypts a backup into a private temporary file.
+//! Decrypts a backup in the age format into a private temporary file.
 //!
-//! Damage shows only when it is reached. So the whole file is decrypted before any of it is used.
+//! Decryption detects damage only when it reaches the damaged chunk, so the whole file is decrypted
+//! before any of it is used.
 
 use std::io::{Read, Write as _};
 use std::path::Path;
@@ -22,7 +23,7 @@ pub(super) fn is_encrypted(path: &Path) -> bool {
     path.is_file() && start().is_ok_and(|start| encrypt::is_encrypted(&start))
 }
 
-/// Decrypts all of `source`, which has `bytes` if they are known.
+/// Decrypts all of `source` into a temporary file. `bytes` is the size of `source`, if known.
 pub(super) fn copy(
     name: &str,
     source: impl Read,
@@ -48,7 +49,7 @@ pub(super) fn copy(
     Ok(copy)
 }
 
-/// The failure for an encrypted file that does not open.
+/// Returns the failure for an encrypted file that cannot be decrypted.
 fn open_failure(name: &str, error: &DecryptionError) -> Failure {
     let (status, way) = match error {
         DecryptionError::NoIdentity | DecryptionError::WrongIdentity => (Status::Usage, ""),

@@ -1,4 +1,8 @@
-//! `diff`: how two databases differ, as text, JSON or SQL.
+//! The `diff` command, which prints the differences between two databases as text, JSON or SQL.
+//!
+//! Each side is a local file, the live database, or a historical state (the database at an earlier
+//! point in time). If the leader has both sides, it compares them itself, which avoids a download.
+//! Otherwise the client obtains both sides as local files and compares them with `compare`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -72,14 +76,16 @@ impl DiffCommand {
         Ok(())
     }
 
-    /// Lets the leader compare, which needs no download. `None` if its local past lacks a side.
+    /// Requests the comparison from the leader. Returns `None` if the client must compare instead,
+    /// for example because the leader's undo log no longer has one of the states.
     fn ask_node(
         &self,
         sides: [&DiffSide<'_>; 2],
         session: &mut Session,
     ) -> Result<Option<ServerResponse>, Failure> {
         let [Some(old), Some(new)] = sides.map(DiffSide::name_on_node) else { return Ok(None) };
-        // Only a moment has shown that the server is a quorlited.
+        // The server may be rqlite, unless locating a historical state has shown it to be a
+        // quorlited.
         if old == LIVE && new == LIVE {
             return Ok(None);
         }
@@ -121,7 +127,7 @@ enum DiffSide<'a> {
 }
 
 impl<'a> DiffSide<'a> {
-    /// Reads a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
+    /// Parses a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
     fn named(
         argument: &'a Path,
         origin: &ArchiveOptions,
@@ -140,6 +146,7 @@ impl<'a> DiffSide<'a> {
         FoundState::locate(origin, moment.map_err(Failure::usage)?, session).map(Self::Past)
     }
 
+    /// Returns the name of this side in a request, or `None` if the node does not have it.
     fn name_on_node(&self) -> Option<String> {
         match self {
             Self::Live => Some(LIVE.to_owned()),
@@ -169,7 +176,7 @@ impl From<DiffError> for Failure {
     }
 }
 
-/// `place` names the files that must have the selected tables.
+/// Converts a comparison error. `searched` names the files in which a selected table was expected.
 pub(super) fn failure(error: DiffError, place: &str) -> Failure {
     let DiffError::NoTable(_) = error else { return error.into() };
     Failure::refused(format!(

@@ -75,7 +75,7 @@ impl Failure {
         Failure::refused("the answer is not what a server of this API gives; is the port right?")
     }
 
-    /// There is no leader, or the node cannot do it now.
+    /// There is no leader, or the node cannot serve the request yet.
     pub(super) fn not_ready(text: impl Into<String>) -> Failure {
         Failure::new(Status::NotReady, text)
     }
@@ -105,7 +105,7 @@ impl Failure {
         Failure::local(format!("cannot write {}", path.display()), error)
     }
 
-    /// A local I/O error. `what` names the file and the operation.
+    /// A local I/O error. `context` describes the file and the operation.
     pub(super) fn local(what: impl fmt::Display, error: &io::Error) -> Failure {
         let way =
             ". Make room there, or choose another disk; TMPDIR chooses it for temporary files";
@@ -113,12 +113,13 @@ impl Failure {
         Failure::new(Status::LocalFile, format!("{what}: {error}{way}"))
     }
 
-    /// The code that the server has `sent` with this failure, or else that of an older one's text.
+    /// Returns the error code that the server has `sent`. Older servers send none, so the code is
+    /// then derived from the message.
     pub(super) fn code(&self, sent: Option<ErrorCode>) -> Option<ErrorCode> {
         sent.or_else(|| ErrorCode::of_message(&self.text))
     }
 
-    /// Whether somebody has killed the request, so that it must not be sent again.
+    /// Whether the request was killed, in which case it must not be sent again.
     pub(super) fn is_killed(&self) -> bool {
         self.code(None) == Some(ErrorCode::Killed)
     }

@@ -1,4 +1,7 @@
-//! `history --forget`: removes the local past of all members.
+//! `quorlite history --forget`: deletes the undo log on all members of the cluster.
+//!
+//! The undo log holds the old contents of changed pages, from which a node can show or revert
+//! recent writes without a backup. It therefore also retains deleted data.
 
 use std::io::Write as _;
 
@@ -9,7 +12,7 @@ use super::failure::{Failure, Status};
 use super::session::{self, Session};
 use super::terminal::warn;
 
-/// Asks on a terminal.
+/// Asks the user for confirmation if the client runs interactively.
 pub(super) fn confirm(session: &Session) -> Result<(), Failure> {
     if !session::is_interactive()? {
         return Ok(());

@@ -1,7 +1,8 @@
-//! Lays out `quorlite --help`: commands by job, options, exit statuses and pages of the manual.
+//! Lays out `quorlite --help`: the commands grouped by task, the options, the exit statuses and the
+//! pages of the manual.
 //!
-//! `scripts/interface` reads the commands from this text, up to the first empty line. It takes
-//! every line that is indented by two blanks, so the headings of groups are indented by one.
+//! `scripts/interface` extracts the commands from this text, up to the first empty line. It treats
+//! every line that is indented by two spaces as a command, so group headings are indented by one.
 
 use clap::Command;
 use clap::builder::styling::Style;
@@ -9,7 +10,7 @@ use clap::builder::styling::Style;
 use super::failure::STATUSES;
 use crate::manual;
 
-/// Each heading with its commands. `clap` itself can only print one list.
+/// Each group's heading with its commands. `clap` itself can print only a single list.
 const GROUPS: [(&str, &[&str]); 3] = [
     (
         "Every day",
@@ -55,10 +56,10 @@ const GROUPS: [(&str, &[&str]); 3] = [
     ),
 ];
 
-/// Describes the command `help`, which `clap` adds only when it parses.
+/// The description of the command `help`, which `clap` adds only when it parses.
 const HELP_ABOUT: &str = "Print this text, the help of a command, or a page of the manual";
 
-/// Sets the program's own help text. The help of its commands keeps the layout of `clap`.
+/// Sets the top-level help text. The help of individual commands keeps the layout of `clap`.
 pub(super) fn with_overview(program: Command) -> Command {
     let heading = program.get_styles().get_header();
     let template = format!(
@@ -72,12 +73,13 @@ pub(super) fn with_overview(program: Command) -> Command {
     program.help_template(template)
 }
 
-/// The first group, without colours.
+/// Lists the first group, the most common commands, without colours.
 pub(super) fn daily_commands(program: &Command) -> String {
     command_list(program, &GROUPS[..1], &Style::new())
 }
 
-/// The lines of a command's help that are indented or named as examples, and call the client.
+/// Extracts the examples from a command's help: the lines that mention `quorlite` and are indented
+/// or begin with `Example:`.
 pub(super) fn examples(command: &Command) -> Vec<String> {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let text = text.replace("\\\n", "");
@@ -99,7 +101,8 @@ fn command_list(program: &Command, groups: &[(&str, &[&str])], literal: &Style) 
     text
 }
 
-/// It has no empty lines, because the whole help must fit two printed pages.
+/// Formats the end of the help. It has no empty lines, because the whole help must fit on two
+/// printed pages.
 fn statuses_and_pages(heading: &Style) -> String {
     let statuses = STATUSES.map(|(status, meaning)| format!("  {:>2}  {meaning}\n", status as u8));
     format!(

@@ -1,4 +1,12 @@
-//! `history`: the statements that wrote to the database, newest first.
+//! The `history` command, which lists the statements that wrote to the database, newest first.
+//!
+//! Users run it to find the Raft log entry of a bad write, for `revert` or `--before`. The
+//! statements are read from successive sources that reach further back: the connected node, the
+//! undo logs of the other members, and finally the archive (the copy of the log at a backup
+//! target). With `--from`, only the archive is read. The client applies the filters.
+//!
+//! One entry can hold several requests. The command warns if a filter hides some of them, because
+//! `--before` excludes the whole entry.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write};
@@ -15,16 +23,18 @@ use crate::db::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
 use crate::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
 use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 
-/// Characters of a statement that a line shows. `--json` shows all.
+/// Maximum number of characters of a statement on one line. `--json` shows the whole statement.
 const SHOWN_MAX: usize = 200;
 
-/// Statements that a note on a shared entry shows. An entry may have 512 requests.
+/// Maximum number of statements in the warning about an entry with several requests. An entry may
+/// have 512 requests.
 const SHARED_MAX: usize = 8;
 
-/// Marks a request that is listed although the part that the log keeps does not match.
+/// The prefix of a truncated request that is listed because its missing part may match the filter.
 const MAY_MATCH: &str = "-- may match: the log keeps only the beginning of this request:";
 
-/// The leader goes on in the local past of the member that reaches furthest back.
+/// The route on which the leader continues the list from the undo log of the member that reaches
+/// furthest back.
 const OF_MEMBERS: &str = "db/history?leader&";
 
 /// Help text below the options.
@@ -105,7 +115,7 @@ impl HistoryCommand {
         }
     }
 
-    /// Begins with the node's own history, which needs no leader.
+    /// Lists the history, beginning with the connected node's own, which needs no leader.
     fn ask_node(&self, session: &mut Session) -> Result<(), Failure> {
         let (mut printed, mut route) = (0, "db/history?");
         let clock = if self.since.is_some() { "&clock" } else { "" };
@@ -168,7 +178,7 @@ impl HistoryCommand {
         if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
     }
 
-    /// Prints the wanted statements of a node's answer. Returns whether older ones may be wanted.
+    /// Prints the matching statements of one response. Returns whether to continue with older ones.
     fn take_page(
         &self,
         changes: &[LoggedStatement],
@@ -187,7 +197,7 @@ impl HistoryCommand {
         Ok(true)
     }
 
-    /// Lists the statements from entry `last` backwards.
+    /// Lists the statements in `archive` backwards, from entry `last` or from its end.
     fn read_archive(
         &self,
         archive: &Archive,
@@ -220,7 +230,7 @@ impl HistoryCommand {
         if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
     }
 
-    /// Prints the wanted statements of one entry. Returns whether older ones may be wanted too.
+    /// Prints the matching statements of one entry. Returns whether to continue with older entries.
     fn take_entry(
         &self,
         changes: &[LoggedStatement],
@@ -259,14 +269,14 @@ impl HistoryCommand {
         Ok(!is_full(*printed))
     }
 
-    /// Whether a statement and all before it were surely written before `--since`.
+    /// Whether a statement and all earlier ones were certainly written before `--since`.
     fn is_too_old(&self, change: &LoggedStatement) -> bool {
         let dated = DatedEntry { entry: change.entry, time: change.unix_ms };
         let (record, now) = (&*self.clock.borrow(), crate::os::unix_milliseconds());
         self.since.is_some_and(|time| !WantedTime { record, time, now }.may_precede(dated))
     }
 
-    /// Prints a statement if it is wanted, and says whether it was.
+    /// Prints a statement if it passes the filters, and returns whether it was printed.
     fn print(
         &self,
         change: &LoggedStatement,
@@ -292,7 +302,7 @@ impl HistoryCommand {
             }
             return Ok(false);
         }
-        // An older node lists the bookkeeping.
+        // Older nodes also list the statements with which `import --follow` records its progress.
         if change.is_bookkeeping() || self.repeats.borrow_mut().has_seen(change) {
             return Ok(false);
         }
@@ -320,12 +330,12 @@ impl HistoryCommand {
     }
 }
 
-/// Whether a statement has changed rows, and the log keeps none of its parameters.
+/// Whether a statement changed rows, but the log keeps none of its parameters.
 fn hides_written_values(change: &LoggedStatement) -> bool {
     change.parameters == [json!([LEFT_OUT])] && change.rows > Some(0) && !change.is_rolled_back
 }
 
-/// Names the requests of an entry that `--before` leaves out, if there are several.
+/// If an entry holds several requests, warns that `--before` excludes all of them, and lists them.
 pub(super) fn warn_of_shared_entry(changes: &[LoggedStatement]) {
     if changes.iter().any(|change| change.request != changes[0].request) {
         let all: Vec<&LoggedStatement> = changes.iter().collect();
@@ -336,7 +346,7 @@ pub(super) fn warn_of_shared_entry(changes: &[LoggedStatement]) {
     }
 }
 
-/// Warns of some statements of one entry, of which there is at least one.
+/// Prints a warning that lists statements of one entry. `changes` must not be empty.
 fn warn_of_statements(what: &str, changes: &[&LoggedStatement]) {
     warn(format_args!("entry {} {what}:", changes[0].entry));
     for change in changes.iter().take(SHARED_MAX) {
@@ -376,7 +386,8 @@ fn short(text: &str) -> String {
     }
 }
 
-/// Whether the table's name stands in the SQL as a whole word. A load concerns every table.
+/// Whether the SQL contains the table's name as a whole word. A load of a file, which replaces the
+/// database, matches every table.
 fn names_table(sql: &str, table: &str) -> bool {
     let (sql, table) = (sql.to_ascii_lowercase(), table.to_ascii_lowercase());
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';

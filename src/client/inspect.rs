@@ -1,6 +1,9 @@
-//! Identifies and verifies a local file with the same code as the server.
+//! Identifies and verifies a local file (a database or SQL text, possibly gzipped).
 //!
-//! A database is checked in place. Gzip is decompressed and SQL is executed into scratch files,
+//! `backup`, `restore` and `diff` call this before they rely on a file. It uses the code with which
+//! the server checks an upload, so both accept the same files.
+//!
+//! A database is checked in place. Gzip is decompressed and SQL is executed into temporary files,
 //! which are removed on drop or on a signal. The file itself is only read, and memory use does not
 //! grow with its size.
 
@@ -22,15 +25,15 @@ use crate::os::fs::{self, File, OpenOptions};
 use crate::util::sql_cause::SqlCause;
 use crate::util::streams;
 
-/// Bytes that a check leaves free on the disk of its scratch files.
+/// Bytes that a check must leave free on the disk of its temporary files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
-/// Shorter SQL text runs in a few milliseconds.
+/// `examine_few_rows` skips SQL text below this size, which runs in a few milliseconds anyway.
 const LONG_TEXT_BYTES: u64 = 256 << 10;
 
 const COPY_BYTES: usize = 128 << 10;
 
-/// Bytes of a database's header, which tell how long the file must be.
+/// Size of the database header, which specifies how long the file must be.
 const HEADER_BYTES: u64 = 100;
 
 /// A WAL that is longer than its header holds pages (SQLite: fileformat2.html, section 4.1).
@@ -44,7 +47,7 @@ const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 pub(super) struct VerifiedFile {
     /// The type of the contents, after decompression.
     pub(super) kind: Kind,
-    /// Whether it is gzip.
+    /// Whether the file is gzipped.
     pub(super) is_packed: bool,
     /// The file size.
     pub(super) bytes: u64,
@@ -52,17 +55,17 @@ pub(super) struct VerifiedFile {
     pub(super) form: Form,
     /// The name used in messages.
     pub(super) name: String,
-    /// The database, or the scratch database built from the file.
+    /// The path of the database: the file itself, or a temporary database built from it.
     pub(super) contents: PathBuf,
-    /// Scratch files, removed on drop.
+    /// Temporary files, removed on drop.
     pub(super) scratch: Vec<TempPath>,
-    /// How the indexes of the file disagree with its tables, if any do.
+    /// A description of the mismatch, if the file's indexes disagree with its tables.
     pub(super) index_damage: Option<String>,
-    /// Whether `contents` lacks most rows of the SQL text.
+    /// Whether `contents` omits most rows of the SQL text, as after `examine_few_rows`.
     pub(super) lacks_rows: bool,
 }
 
-/// Like `examine`, but leaves at least `free_min` bytes free on the disk of `scratch`.
+/// Like `examine`, but leaves at least `free_min` bytes free on the disk of `temp_dir`.
 pub(super) fn examine_with_reserve(
     path: &Path,
     scratch: &Path,
@@ -80,11 +83,12 @@ pub(super) fn examine_with_reserve(
     .run()
 }
 
-/// Verifies a whole file, using the folder `scratch` for temporary files. Messages call it `name`.
-/// The caller must heed [`VerifiedFile::index_damage`].
+/// Verifies a whole file, using `temp_dir` for temporary files. Messages call the file `name`.
+/// Corrupt indexes are not an error, so the caller must check [`VerifiedFile::index_damage`].
 ///
 /// # Errors
-/// [`Status::BadFile`] if it is invalid, [`Status::LocalFile`] on an I/O error.
+///
+/// [`Status::BadFile`] if the file is invalid, [`Status::LocalFile`] on an I/O error.
 pub(super) fn examine(
     name: &str,
     path: &Path,
@@ -105,8 +109,9 @@ pub(super) fn check_header(
     FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
 }
 
-/// Like `examine` for long SQL text, but runs only a few rows of each table. Returns `None` for
-/// another file and after any error, because a statement may need the rows that were left out.
+/// A faster `examine` for long SQL text, which inserts only a few rows of each table. Returns
+/// `None` for any other file, and also after any error, because the failed statement may have
+/// needed the omitted rows.
 pub(super) fn examine_few_rows(
     name: &str,
     path: &Path,
@@ -119,8 +124,8 @@ pub(super) fn examine_few_rows(
     FileCheck { name, path, disk_space, depth: CheckDepth::FewRows, terminal }.run().ok()
 }
 
-/// Runs the SQL text at `path` in `copy`, a scratch copy of a database. Returns the error of the
-/// statement that fails, if one does.
+/// Runs the SQL text at `path` in `copy`, a temporary copy of a database. Returns the error of the
+/// first statement that fails, if any.
 pub(super) fn first_sql_error(
     (name, path): (&str, &Path),
     copy: &Path,
@@ -141,8 +146,9 @@ pub(super) fn first_sql_error(
     }
 }
 
-/// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
-/// Once something was decrypted, it is the private folder in there.
+/// Returns the directory for temporary files: `TMPDIR`, or else preferably `/var/tmp` as in SQLite,
+/// because `/tmp` may be in memory. Once the process handles the plaintext of an encrypted backup,
+/// it is a private subdirectory of that directory.
 pub(super) fn scratch_folder() -> PathBuf {
     if let Some(folder) = private_folder::entered() {
         return folder;
@@ -152,7 +158,7 @@ pub(super) fn scratch_folder() -> PathBuf {
     named.or_else(usual).unwrap_or_else(std::env::temp_dir)
 }
 
-/// Creates a private temporary file in `folder`.
+/// Creates a private temporary file in `dir`.
 pub(super) fn make_scratch(folder: &Path) -> Result<(File, TempPath), Failure> {
     let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
     let mut options = OpenOptions::new();
@@ -170,14 +176,14 @@ impl VerifiedFile {
         found.map_err(|error| load_failure(&self.name, error))
     }
 
-    /// Fails as a server would if an index is broken.
+    /// Fails if an index is corrupt, with the error that a server would return for the upload.
     pub(super) fn loadable(self) -> Result<VerifiedFile, Failure> {
         let Some(how) = &self.index_damage else { return Ok(self) };
         Err(load_failure(&self.name, LoadError::Damaged(load::broken_index(how))))
     }
 }
 
-/// The failure for a file that did not pass.
+/// Converts the error from checking the file `name` into a failure with advice for the user.
 pub(super) fn load_failure(name: &str, error: LoadError) -> Failure {
     explain(name, error.into(), &scratch_folder())
 }
@@ -233,7 +239,7 @@ enum CheckDepth {
 struct FileCheck<'a> {
     name: &'a str,
     path: &'a Path,
-    /// The scratch folder and its disk space reserve.
+    /// The directory for temporary files, and the space that must stay free there.
     disk_space: Room,
     depth: CheckDepth,
     terminal: Terminal,
@@ -289,7 +295,7 @@ impl FileCheck<'_> {
         })
     }
 
-    /// Runs SQL text. The first of the returned files is the database that it has made.
+    /// Runs SQL text in a new temporary database, which is the first of the returned files.
     fn script(&self, upload: Upload<'_>) -> Result<Vec<TempPath>, FileCheckError> {
         let (_, temp_path) = make_scratch(&self.disk_space.folder)?;
         let path = temp_path.path().to_owned();
@@ -298,7 +304,7 @@ impl FileCheck<'_> {
         self.run_sql(upload, &path, false).map(|()| scratch)
     }
 
-    /// Runs SQL text in the scratch database at `path`.
+    /// Runs SQL text in the temporary database at `path`.
     fn run_sql(
         &self,
         mut upload: Upload<'_>,
@@ -332,13 +338,13 @@ impl FileCheck<'_> {
                 FileCheckError::Local(Failure::local_file(text))
             }
         })?;
-        // SQL may write much after the last read.
+        // Check the free space again, because the SQL may have written a lot after the last read.
         let free = os::free_bytes(&self.disk_space.folder).map_err(LoadError::Read)?;
         let needed = self.disk_space.reserve;
         if free < needed { Err(LoadError::NoSpace { free, needed }.into()) } else { Ok(()) }
     }
 
-    /// Rejects a database that is cut short.
+    /// Rejects a truncated database.
     fn check_length(&self, bytes: u64) -> Result<(), FileCheckError> {
         let head = start_of(self.path, HEADER_BYTES).map_err(LoadError::Read)?;
         Ok(judge_length(&head, bytes).map_or(Ok(()), Err)?)

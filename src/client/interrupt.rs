@@ -1,8 +1,10 @@
-//! Handles Ctrl-C and similar signals by removing temporary files and exiting.
+//! Handles SIGINT, SIGTERM and SIGHUP in the client: removes temporary files, reports what was and
+//! was not done, and exits.
 //!
-//! A separate thread waits for signals, so a blocked read or request cannot delay the exit. It
-//! takes the same lock as creating and publishing a file, so a file is either removed or fully
-//! published. It reports published files, unanswered writes and partial progress on standard error.
+//! A separate thread waits for signals, so a blocked read or request cannot delay the exit. The
+//! thread takes the same lock that is held while a temporary file is created or *published*
+//! (renamed to its final name), so a file is either removed or fully published. Before it exits,
+//! the thread reports published files, unanswered writes and partial progress on standard error.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -23,26 +25,26 @@ use crate::os::{self, process_tree};
 /// Files to remove when the program is interrupted.
 static TEMP_PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// The file that this command has published. It stays set until the exit, because a signal in the
-/// last moment must not look like a failed backup.
+/// The file that this command has published. It stays set until the exit, so that a signal that
+/// arrives just before the end does not make a finished backup look failed.
 static PUBLISHED: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// The number of writes sent but not yet answered.
 static WRITES_IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 
-/// Whether a command handles the signals itself.
+/// Whether the running command handles signals itself.
 static IS_LEFT_ALONE: AtomicBool = AtomicBool::new(false);
 
-/// Whether a user's command runs, which must not outlive this program.
+/// Whether a child command of the user is running. It must not outlive this program.
 static HAS_COMMAND: AtomicBool = AtomicBool::new(false);
 
-/// Time for that command between SIGTERM and SIGKILL.
+/// How long that child command gets between SIGTERM and SIGKILL.
 const COMMAND_GRACE: Duration = Duration::from_secs(5);
 
 /// Describes the progress of a command that writes in batches.
 static PROGRESS_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
-/// What a command does between a signal and the exit.
+/// A hook that runs between a signal and the exit.
 static BEFORE_END: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
 
 /// Timeout for a final message, in case stderr blocks.
@@ -51,10 +53,10 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The terminal settings to restore on a signal.
 static TERMINAL: Mutex<Option<Termios>> = Mutex::new(None);
 
-/// Attempts to remove a folder in which a check may still create files.
+/// Attempts to remove a directory in which a running check may still be creating files.
 const REMOVALS_MAX: u32 = 100;
 
-/// A temporary file or folder that is removed on drop or on a signal.
+/// A temporary file or directory that is removed on drop or on a signal.
 #[derive(Debug)]
 pub(super) struct TempPath(PathBuf);
 
@@ -81,7 +83,7 @@ pub(super) fn watch() -> io::Result<()> {
     os::spawn("signals", wait).map(drop)
 }
 
-/// Keeps signals from ending the program. The caller has a handler of its own.
+/// Stops signals from ending the program, for a caller that has its own handler.
 pub(super) fn leave_signals_alone() {
     IS_LEFT_ALONE.store(true, Ordering::Relaxed);
 }
@@ -93,23 +95,25 @@ pub(super) fn unwatch() {
     std::mem::forget(os::lock(&TEMP_PATHS));
 }
 
-/// Runs a command with this input. A signal ends it and all its processes.
+/// Runs a child command with `input` on its standard input. A signal to the client also ends the
+/// command and all its descendants.
 pub(super) fn run_command(command: &mut Command, input: &[u8]) -> io::Result<ExitStatus> {
     let unsignalled = os::lock(&TEMP_PATHS);
     let mut child = command.stdin(Stdio::piped()).spawn()?;
     HAS_COMMAND.store(true, Ordering::Relaxed);
     drop(unsignalled);
-    // The command need not read it.
+    // Ignore write errors, because the command need not read its input.
     child.stdin.take().map(|mut pipe| pipe.write_all(input).ok());
     child.wait().inspect(|_| HAS_COMMAND.store(false, Ordering::Relaxed))
 }
 
-/// Makes a signal run `work` first. It must end within seconds.
+/// Registers `work` to run when a signal arrives, before the exit. It must finish within seconds.
 pub(super) fn before_end(work: Box<dyn FnOnce() + Send>) {
     *os::lock(&BEFORE_END) = Some(work);
 }
 
-/// Returns whether the program ends. Only after Ctrl-C does a write that was sent not go on.
+/// Runs the hook, and returns whether the program should exit. Only SIGINT kills a write that was
+/// already sent; after other signals, the server continues with it.
 fn stop_work(signal: i32) -> bool {
     if let Some(work) = os::lock(&BEFORE_END).take() {
         work();
@@ -121,11 +125,12 @@ fn stop_work(signal: i32) -> bool {
 fn end() {
     let temp_paths = os::lock(&TEMP_PATHS);
     if HAS_COMMAND.load(Ordering::Relaxed) {
-        // Only now, so that what earlier commands have left in the background goes on.
+        // Adopt orphans only now, so that processes that earlier commands left in the background
+        // survive.
         process_tree::adopt_orphans().ok();
         process_tree::end_descendants(process_tree::uptime() + COMMAND_GRACE);
     }
-    // A folder is registered before its files.
+    // Remove in reverse order, because a directory is registered before its files.
     for path in temp_paths.iter().rev() {
         remove(path);
     }
@@ -249,14 +254,14 @@ impl Drop for TempPath {
     }
 }
 
-/// Removes a file or folder, ignoring errors.
+/// Removes a file or directory, ignoring errors.
 fn remove(path: &Path) {
     if fs::remove_file(path).is_ok() {
         return;
     }
     for _ in 0..REMOVALS_MAX {
         match fs::remove_dir_all(path) {
-            // SQLite has made another file in it meanwhile.
+            // SQLite has created another file in the directory meanwhile, so try again.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
             Ok(()) | Err(_) => return,
         }

@@ -1,4 +1,10 @@
-//! Asks the live cluster what an archive cannot tell: whose it is, and whether it lacks writes.
+//! Asks the live cluster what cannot be learned from an archive alone: whether the archive belongs
+//! to this cluster, and whether it is missing any writes.
+//!
+//! The *archive* is the copy of the Raft log that the leader uploads to a backup target for
+//! point-in-time recovery. A target may hold several *timelines*, each a series of states of one
+//! cluster. The answers come from `/db/history` and `/db/archive`, which list changes page by page,
+//! newest first.
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -13,17 +19,18 @@ pub(super) fn page<T: DeserializeOwned>(target: &str, client: &mut Client) -> Re
     serde_json::from_value(client.fetch(target)?).map_err(|_| Failure::not_of_this_api())
 }
 
-/// Fetches the leader's own changes from `entry` backwards. 0 stands for the newest entry.
+/// Fetches the changes that the leader holds locally, from log entry `entry` backwards. 0 means the
+/// newest entry.
 pub(super) fn history_page(entry: u64, client: &mut Client) -> Result<HistoryAnswer, Failure> {
     page(&format!("db/history?leader&index={entry}"), client)
 }
 
-/// Like [`history_page`], but the leader goes on in its archive.
+/// Like [`history_page`], but the leader continues with older changes from its archive.
 pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<ArchiveAnswer, Failure> {
     page(&format!("db/archive?index={entry}"), client)
 }
 
-/// The statements of one entry, as far as the cluster can list them.
+/// Returns the statements of one log entry, or none if the cluster cannot list them.
 pub(super) fn changes_of(entry: u64, client: &mut Client) -> Vec<LoggedStatement> {
     let mut changes = match history_page(entry, client) {
         Ok(page) if page.next != entry => page.changes,
@@ -33,15 +40,15 @@ pub(super) fn changes_of(entry: u64, client: &mut Client) -> Vec<LoggedStatement
     changes
 }
 
-/// Whether a page comes from the cluster that writes this timeline.
+/// Whether `page` comes from the cluster that writes the timeline of `archive`.
 pub(super) fn writes_timeline(page: &ArchiveAnswer, archive: &Archive) -> bool {
-    // Older servers do not name their timeline, but its first millisecond tells it from others.
+    // Older servers do not report their timeline, so identify it by the timestamp of its start.
     page.timelines.iter().chain(&page.timeline).any(|name| name == archive.stands_for())
         || page.timeline.is_none() && page.oldest == Some(archive.first())
 }
 
-/// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has
-/// none.
+/// Keeps only the timelines that the live cluster writes. If there is none, keeps all and returns
+/// false.
 pub(super) fn prefer_own_timelines(archives: &mut ArchiveSet, client: &mut Client) -> bool {
     archive_page(1, client)
         .is_ok_and(|page| archives.prefer(|archive| writes_timeline(&page, archive)))
@@ -58,14 +65,16 @@ pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Cl
     {
         match page.next {
             Some(older) if older > entry => next = older,
-            // A leader without the key sees only its own log.
+            // A leader without the decryption key sees only its own log, so check that this covers
+            // the range.
             Some(_) | None => return page.locked.is_none_or(|it| it.entry <= entry),
         }
     }
     false
 }
 
-/// Whether the cluster is empty, and not because somebody has dropped its tables.
+/// Whether the cluster has never been written to, as opposed to being empty because its tables were
+/// dropped.
 pub(super) fn is_new(client: &mut Client) -> bool {
     let schema =
         client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, SideEffect::None);

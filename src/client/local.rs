@@ -1,7 +1,8 @@
-//! Provides a backup, a past state or the live database as a plain SQLite file on this machine.
+//! Provides a backup, a historical state (the database at an earlier point in time) or the live
+//! database as a plain SQLite file on this machine.
 //!
-//! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
-//! where a database came from. Broken indexes can be rebuilt in a temporary file.
+//! `query --in`, `diff` and `restore --table` get their files only from here, so they need not know
+//! where a database came from. Broken indexes can be rebuilt in a temporary copy.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileTypeExt as _;
@@ -20,10 +21,10 @@ use crate::db::load;
 use crate::os::fs::File;
 use crate::util::streams;
 
-/// The argument that means the cluster's database. A file of this name is `./live`.
+/// The argument that means the cluster's database. A file of this name must be given as `./live`.
 pub(super) const LIVE: &str = "live";
 
-/// How long a server may take to begin a backup. rqlite first writes all of it to its disk.
+/// How long a server may take to start sending a backup. rqlite first writes all of it to its disk.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) const COPY_BYTES: usize = 256 << 10;
@@ -39,7 +40,7 @@ pub(super) struct LocalDatabase {
 }
 
 impl LocalDatabase {
-    /// Builds a state of an archive, or finds it in the cache.
+    /// Rebuilds a historical state from an archive of the log, or finds it in the local cache.
     pub(super) fn past(state: &PastState) -> Result<LocalDatabase, Failure> {
         let (path, guard) = state.cached()?;
         Ok(LocalDatabase {
@@ -50,7 +51,8 @@ impl LocalDatabase {
         })
     }
 
-    /// Opens a database or a dump, packed, encrypted or not, and checks it as a restore does.
+    /// Opens a database or a dump, which may be compressed or encrypted, and checks it as a restore
+    /// does.
     pub(super) fn verified(
         path: &Path,
         on_broken_index: OnBrokenIndex,
@@ -61,7 +63,7 @@ impl LocalDatabase {
         })
     }
 
-    /// Like `verified`, but does not check the pages and indexes, which takes long in a large file.
+    /// Like `verified`, but does not check the pages and indexes, which is slow for a large file.
     pub(super) fn unverified(
         path: &Path,
         beside: FilesBeside,
@@ -93,7 +95,7 @@ impl LocalDatabase {
         LocalDatabase::received(response, LIVE, &inspect::scratch_folder(), session.terminal)
     }
 
-    /// Copies the body of a response into a temporary file within `folder`.
+    /// Copies the body of a response into a temporary file in `dir`.
     pub(super) fn received(
         mut response: ServerResponse,
         name: &str,
@@ -139,7 +141,7 @@ fn require_file(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What becomes of a database whose indexes disagree with its tables.
+/// What to do with a database whose indexes disagree with its tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnBrokenIndex {
     Refuse,
@@ -161,7 +163,7 @@ pub(super) fn check_reindexed(
     }
     let Some(how) = &found.index_damage else { return Ok(found) };
     let waiting = terminal.spinner("building the indexes");
-    // An unpacked file is a temporary copy already.
+    // An unpacked file is already a temporary copy, and can be changed in place.
     if found.scratch.is_empty() {
         let (file, copy) = inspect::make_scratch(&folder)?;
         let unreadable = |error| Failure::unreadable(name, &error);

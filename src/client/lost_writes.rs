@@ -1,4 +1,8 @@
-//! Ends the list of `backups` with the commands for writes that only a target still has.
+//! Builds the notices at the end of `quorlite backups` about writes that the cluster has lost, but
+//! that a backup target still has.
+//!
+//! Such writes belong to a timeline (a series of states of one cluster) at the target. Each notice
+//! gives the `restore` command for that timeline.
 
 use std::cmp::Reverse;
 
@@ -8,7 +12,8 @@ use crate::restore::{BackupInventory, ListedTimeline};
 use crate::util::advice::advice;
 use crate::util::sort;
 
-/// One line for each such timeline of the inventory. The one that reaches furthest comes first.
+/// Returns one line for each timeline with lost writes, starting with the one that reaches the
+/// highest log entry.
 pub(super) fn lines(inventory: &BackupInventory, settings: &ConnectionSettings) -> Vec<String> {
     let timelines = inventory.targets.iter().flat_map(|target| &target.timelines);
     let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();

@@ -1,4 +1,5 @@
-//! The manual page: one page for all commands, made of the same definitions as the help texts.
+//! Renders the client's `man` page, which covers all commands and is generated from the same `clap`
+//! definitions as the help texts. Also recognises `help TOPIC`.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -63,7 +64,7 @@ pub(super) const EXAMPLES: [(&str, &str); 4] = [
     ("source <(quorlite completions bash)", "completion in this shell"),
 ];
 
-/// Returns the word after `help` if it names a page, or if it is no command.
+/// Returns the word after `help` if it is the name of a manual page, or is not a command.
 pub(super) fn topic<'a>(given: &'a [OsString], error: &clap::Error) -> Option<&'a str> {
     let [.., help, topic] = given else { return None };
     if help != "help" {

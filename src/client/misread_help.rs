@@ -1,8 +1,9 @@
-//! Refuses a request for help that stands where the SQL expects a value.
+//! Refuses a help flag that appears where the SQL expects the value of a parameter.
 //!
-//! In `quorlite execute 'INSERT INTO t VALUES (?)' "$name"`, a name such as `-q` is read as an
-//! option. The statement then lacks a value, which is an error. But `-h`, `-hello` and `--help` end
-//! the parsing at once, so the help would be printed with status 0 although nothing was written.
+//! In `quorlite execute 'INSERT INTO t VALUES (?)' "$name"`, a name such as `-q` is parsed as an
+//! option. The statement is then missing a value, which is an error. But `-h`, `-hello` and
+//! `--help` end the parsing immediately, so the client would print the help and exit with status 0,
+//! although nothing was written.
 
 use std::ffi::OsString;
 
@@ -14,7 +15,7 @@ use super::failure::Failure;
 use super::sql::parameter_count;
 use super::values::PARAMETERS;
 
-/// Fails if the word that asks for help follows SQL that has too few values without it.
+/// Fails if the help flag follows SQL that has too few values without it.
 pub(super) fn check(words: &[OsString]) -> Result<(), Failure> {
     let asks_for_help = |end: &usize| {
         words[*end].as_encoded_bytes().starts_with(b"-")
@@ -39,7 +40,7 @@ fn lacks_value(command: &ArgMatches, before_help: &[OsString]) -> bool {
     let (Ok(Some(sql)), Ok(values), Ok(Some(false))) = (
         command.try_get_one::<String>("sql"),
         command.try_get_raw(PARAMETERS),
-        // NAME=VALUE never begins with a dash.
+        // With named parameters, each value is `NAME=VALUE` and never begins with a dash.
         command.try_get_one::<bool>("named"),
     ) else {
         return false;

@@ -1,65 +1,68 @@
-//! The client: one-shot commands for scripts, and an interactive shell.
+//! The `quorlite` program: one-shot commands for scripts, and an interactive shell.
 //!
-//! It uses only the HTTP API, so it works with any compatible server. It shares the server's code
-//! for checking and querying files and for splitting SQL, so both sides agree.
+//! The client uses only the HTTP API, so it works with any compatible server. It shares the
+//! server's code for checking and querying files and for splitting SQL, so that both sides agree.
 //!
-//! Data goes to standard output and messages go to standard error. The exit status gives the
+//! Data goes to standard output and messages go to standard error. The exit status reports the
 //! outcome.
 //!
-//! | module           | purpose                                               |
-//! |------------------|-------------------------------------------------------|
-//! | `arguments`      | the command line                                      |
-//! | `guess`          | the command that a wrong command line probably means  |
-//! | `misread_help`   | refuses `-h` in the place of a parameter's value      |
-//! | `session`        | the context of a command                              |
-//! | `values`         | parsers for shared option values                      |
-//! | `manual`         | the `man` page and `help` topics                      |
-//! | `failure`        | exit statuses and the error type                      |
-//! | `connection`     | connection settings and the HTTP client               |
-//! | `sender`         | sends the SQL of all commands and of the shell        |
-//! | `interpreter`    | reads and runs statements and dot-commands            |
-//! | `results`        | parses SQL responses                                  |
-//! | `output`         | rows in eight formats                                 |
-//! | `sql_text`       | normalises the encoding and line endings of SQL files |
-//! | `statement_limit` | the longest statement that the memory allows         |
-//! | `spool`          | holds bytes of any length in a temporary file         |
-//! | `read_ahead`     | goes on receiving while the output is not read        |
-//! | `screen`         | standard output, escaped for terminals                |
-//! | `input`          | the checked input of all that loads or reads a backup |
-//! | `inspect`        | identifies and verifies local files                   |
-//! | `ancestry`       | tells a cluster what a restored file descends from    |
-//! | `backup_sync`    | waits until the targets have all writes               |
-//! | `backup_targets` | adds, removes and lists the targets of backups        |
-//! | `backups`        | lists and takes the scheduled backups; verify, prune  |
-//! | `decrypt`        | decrypts a backup into a temporary file               |
-//! | `private_folder` | the folder for decrypted backups                      |
-//! | `terminal`       | colours, progress, messages                           |
-//! | `interrupt`      | signal handling and temporary files                   |
-//! | `cancel`         | lets Ctrl-C kill the request that is under way        |
-//! | `ctrl_c`         | lets Ctrl-C stop the calling script too               |
-//! | `sql`            | query, watch, execute, script, schema, tables, import |
-//! | `lock`           | lock and locks                                        |
-//! | `mirror`         | mirror                                                |
-//! | `backup`         | backup and dump                                       |
-//! | `restore`        | restore, boot and undo                                |
-//! | `revert`         | revert                                                |
-//! | `diff`           | diff                                                  |
-//! | `history`        | history                                               |
-//! | `forget`         | history --forget                                      |
-//! | `parts`          | cuts a long response into parts as it arrives         |
-//! | `point_in_time`  | gets a past state from the cluster or from an archive |
-//! | `live_cluster`   | what the live cluster knows about an archive          |
-//! | `local`          | a backup or the live database as a plain SQLite file  |
-//! | `node`           | the commands that inspect and manage nodes            |
-//! | `secrets`        | keygen; hash-password                                 |
-//! | `settings`       | settings                                              |
-//! | `users`          | users                                                 |
-//! | `stored_settings` | restores the settings of an encrypted target         |
-//! | `settings_call`  | requests for the cluster's settings                   |
-//! | `bench`          | benchmarks                                            |
-//! | `sidecar`        | the metadata file beside a backup                     |
-//! | `shell`          | the interactive shell                                 |
-//! | `help`           | the layout of `--help`                                |
+//! In the table, a *target* is a configured destination of scheduled backups, and its *archive* is
+//! the copy of the Raft log that is kept there for point-in-time recovery.
+//!
+//! | module            | purpose                                                     |
+//! |-------------------|-------------------------------------------------------------|
+//! | `arguments`       | the command line                                            |
+//! | `guess`           | suggests the command that a wrong command line meant        |
+//! | `misread_help`    | refuses `-h` where it may be the value of a parameter       |
+//! | `session`         | the context of a command                                    |
+//! | `values`          | parsers for shared option values                            |
+//! | `manual`          | the `man` page and `help` topics                            |
+//! | `failure`         | exit statuses and the error type                            |
+//! | `connection`      | connection settings and the HTTP client                     |
+//! | `sender`          | sends the SQL of all commands and of the shell              |
+//! | `interpreter`     | reads and runs statements and dot-commands                  |
+//! | `results`         | parses SQL responses                                        |
+//! | `output`          | prints rows in eight formats                                |
+//! | `sql_text`        | normalises the encoding and line endings of SQL files       |
+//! | `statement_limit` | limits the length of a statement to what fits in memory     |
+//! | `spool`           | holds bytes of any length in a temporary file               |
+//! | `read_ahead`      | buffers a response while standard output is blocked         |
+//! | `screen`          | standard output, escaped for terminals                      |
+//! | `input`           | checks the input of commands that load or read a backup     |
+//! | `inspect`         | identifies and verifies local files                         |
+//! | `ancestry`        | records which database states a restored file descends from |
+//! | `backup_sync`     | waits until the targets have all writes                     |
+//! | `backup_targets`  | adds, removes and lists the targets                         |
+//! | `backups`         | lists and takes the scheduled backups; `verify`, `prune`    |
+//! | `decrypt`         | decrypts a backup into a temporary file                     |
+//! | `private_dir`     | the directory for decrypted backups                         |
+//! | `terminal`        | colours, progress, messages                                 |
+//! | `interrupt`       | signal handling and temporary files                         |
+//! | `cancel`          | lets Ctrl-C kill the request in flight                      |
+//! | `ctrl_c`          | lets Ctrl-C stop the calling script too                     |
+//! | `sql`             | query, watch, execute, script, schema, tables, import       |
+//! | `lock`            | the commands `lock` and `locks`                             |
+//! | `mirror`          | keeps a plain SQLite file up to date                        |
+//! | `backup`          | the commands `backup` and `dump`                            |
+//! | `restore`         | the commands `restore`, `boot` and `undo`                   |
+//! | `revert`          | reverts earlier writes and keeps later ones                 |
+//! | `diff`            | compares two databases                                      |
+//! | `history`         | lists the statements that changed the database              |
+//! | `forget`          | `history --forget`, which deletes the undo log              |
+//! | `parts`           | splits a long response into parts as it arrives             |
+//! | `point_in_time`   | fetches a historical state from the cluster or an archive   |
+//! | `live_cluster`    | asks the live cluster about an archive                      |
+//! | `local`           | a backup or the live database as a plain SQLite file        |
+//! | `node`            | the commands that inspect and manage nodes                  |
+//! | `secrets`         | the commands `keygen` and `hash-password`                   |
+//! | `settings`        | lists and changes the cluster's settings                    |
+//! | `users`           | lists and changes the cluster's users                       |
+//! | `stored_settings` | restores the settings stored at an encrypted target         |
+//! | `settings_call`   | requests for the cluster's settings                         |
+//! | `bench`           | benchmarks                                                  |
+//! | `sidecar`         | the metadata file next to a backup                          |
+//! | `shell`           | the interactive shell                                       |
+//! | `help`            | the layout of `--help`                                      |
 
 mod ancestry;
 mod arguments;
@@ -134,7 +137,7 @@ use self::terminal::Terminal;
 use crate::extensions;
 use crate::manual as pages;
 
-/// Runs the client. `given` is the command line, starting with the program name.
+/// Runs the client. `args` is the command line, starting with the program name.
 pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let given: Vec<OsString> = given.into_iter().collect();
     if let [_, first, folder] = &given[..]
@@ -154,7 +157,8 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut performed = perform(arguments);
     match &mut performed {
         Err(failure) => add_hint(&given, failure),
-        // A released line keeps its meaning: `backup list` writes a file.
+        // Released command lines keep their meaning, so `backup list` has written a file named
+        // `list`. Warn in case the user meant another command.
         Ok(()) if is_backup => {
             if let Some(hint) = guess::after_parsed(&given) {
                 terminal::print_error(format_args!(
@@ -176,7 +180,8 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     status
 }
 
-/// Follows a failure with the right command, if the line was parsed in another sense than meant.
+/// Appends a suggested command to the failure's message if the command line was valid, but probably
+/// did not mean what the user intended.
 fn add_hint(given: &[OsString], failure: &mut Failure) {
     use failure::Status::{BadFile, LocalFile, Refused, Usage};
     if matches!(failure.status, Usage | Refused | BadFile | LocalFile)
@@ -187,7 +192,8 @@ fn add_hint(given: &[OsString], failure: &mut Failure) {
     }
 }
 
-/// Prints the help or the page that was asked for, or fails for a wrong command line.
+/// Handles a command line that `clap` did not parse: prints the requested help or manual page, or
+/// fails with a usage error and suggestions.
 fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
     let topic = manual::topic(given, &error);
     match topic.and_then(pages::text) {
@@ -259,6 +265,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
 }
 
 /// Runs a command that needs no server, and so must not prompt for the connection's password.
+/// Returns its output, or `None` if the command needs a session.
 fn offline_output(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Failure> {
     match command {
         Command::Completions(options) => Ok(Some(options.text())),
@@ -314,7 +321,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Rejoin(options) => options.run(session),
         Command::Bench(options) => options.run(session),
         Command::Shell => shell::run(session),
-        // Printed already, without a session.
+        // `offline_output` has already handled these commands.
         Command::Completions(_) | Command::Man | Command::HashPassword(_) | Command::Keygen(_) => {
             Ok(())
         }

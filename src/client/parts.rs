@@ -1,43 +1,51 @@
-//! Cuts a long response to SQL into parts as it arrives, so that memory does not grow with it.
+//! Splits a long JSON response to SQL into parts as it arrives, so that the client's memory use
+//! does not grow with the response.
 //!
 //! A cut falls between two rows or two results. Each part gets the brackets and the column names
-//! that make it a response of its own. A short response is one part.
+//! that make it a valid response by itself, so the ordinary parser can read it. A short response is
+//! a single part. For example, a cut between two rows gives:
+//!
+//! ```text
+//! {"results":[{"columns":["a"],"values":[[1],[2]]}]}    the response
+//! {"results":[{"columns":["a"],"values":[[1]]}]}        part 1
+//! {"results":[{"columns":["a"],"values":[[2]]}]}        part 2
+//! ```
 
 use super::connection::{ServerResponse, SideEffect};
 use super::failure::Failure;
 use super::results::{PartEnd, PartPosition, ResponseBody};
 
-/// Bytes after which a part ends. Its parsed values take up to eight times as much. A table sizes
-/// its columns from the first part, which holds thousands of ordinary rows.
+/// The size after which a part ends. Its parsed values need up to eight times as much memory. The
+/// table format sizes its columns from the first part, which holds thousands of ordinary rows.
 const PART_BYTES: usize = 512 << 10;
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 32 << 10;
 
-/// Open brackets between two results, in `{"results":[`.
+/// The bracket depth between two results, that is, inside `{"results":[`.
 const BETWEEN_RESULTS: usize = 2;
 
-/// Open brackets between two rows, in `{"results":[{"values":[`.
+/// The bracket depth between two rows, that is, inside `{"results":[{"values":[`.
 const BETWEEN_ROWS: usize = 4;
 
-/// Fills the buffer with more of the response, and returns the number of bytes; 0 at its end.
+/// Fills the buffer with more of the response, and returns the number of bytes, or 0 at the end.
 pub(super) type ResponseSource = Box<dyn FnMut(&mut [u8]) -> Result<usize, Failure>>;
 
-/// The parts of one response, in order. It ends after a failure.
+/// An iterator over the parts of one response. It ends after a failure.
 pub(super) struct ResponseParts {
     /// `None` after the last part.
     source: Option<ResponseSource>,
     effect: SideEffect,
-    /// The next part, and what has arrived after it.
+    /// The bytes of the next part, and any that have arrived after it.
     bytes: Vec<u8>,
     position: PartPosition,
     scan: JsonScan,
 }
 
-/// What is known about the start of [`ResponseParts::bytes`].
+/// The state of the incremental scan through [`ResponseParts::bytes`].
 #[derive(Default)]
 struct JsonScan {
-    /// The number of bytes looked at.
+    /// The number of bytes scanned.
     at: usize,
     depth: usize,
     is_in_string: bool,
@@ -46,7 +54,8 @@ struct JsonScan {
     sign: u8,
     /// The number of finished results.
     results: usize,
-    /// The offsets at which the current result begins, and its latest array has begun.
+    /// The byte range from the start of the current result through the opening bracket of its
+    /// latest array. A cut between rows repeats this range at the start of the next part.
     heading: (usize, usize),
 }
 
@@ -103,7 +112,8 @@ impl Iterator for ResponseParts {
 }
 
 impl JsonScan {
-    /// Goes on through `bytes`, and stops at the first comma at which the part may end.
+    /// Continues scanning `bytes`, and stops at the first comma at which the part may end. Returns
+    /// `None` if more input is needed.
     fn find_cut(&mut self, bytes: &[u8]) -> Option<PartEnd> {
         while let Some(&byte) = bytes.get(self.at) {
             if self.is_in_string {

@@ -1,8 +1,10 @@
-//! The private folder for clear copies of encrypted backups.
+//! Manages the private temporary directory for decrypted copies of encrypted backups.
 //!
-//! SQLite opens only files that have a name, and a killed program cannot remove those. So the
-//! client locks the folder, and a second process removes it as soon as that lock is free. What a
-//! power cut leaves is removed by the next run that needs such a folder.
+//! Decrypted data must not be left behind, but SQLite opens only files that have a name, and a
+//! killed client cannot remove those. The client therefore holds a lock on the directory, and
+//! starts a second process, the *sweeper*, which removes the directory as soon as that lock is
+//! released. A directory that survives a power cut is removed by the next run that needs such a
+//! directory.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -21,19 +23,20 @@ use super::interrupt::TempPath;
 use crate::os;
 use crate::os::fs::{self, File};
 
-/// The first argument of the second process. The folder follows.
+/// The first argument of the sweeper process. The second is the directory.
 pub(super) const SWEEP: &str = "--sweep-private-folder";
 
 const PREFIX: &str = ".quorlite-clear-";
 
-/// Attempts to make and lock the folder, which another run may take for a leftover in between.
+/// Attempts to create and lock the directory. Between the two steps, another run may remove it as a
+/// leftover.
 const TRIES_MAX: usize = 10;
 
-/// The folder and its lock.
+/// The directory and its lock.
 static FOLDER: Mutex<Option<(TempPath, File)>> = Mutex::new(None);
 
-/// Returns the folder, and makes it if needed. From now on it is [`inspect::scratch_folder`], so
-/// it also gets all files that are derived from a clear copy.
+/// Returns the directory, and creates it if needed. From then on [`inspect::temp_file_dir`] returns
+/// it, so it also receives all files that are derived from a decrypted copy.
 pub(super) fn enter() -> Result<PathBuf, Failure> {
     if let Some(folder) = entered() {
         return Ok(folder);
@@ -52,9 +55,10 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
     let sweeper = std::env::current_exe().and_then(|program| {
         let mut command = Command::new(program);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // The file may be the server's too, and then the name chooses.
+        // The same executable may serve as the server too, in which case its name selects the
+        // program.
         command.arg0("quorlite");
-        // In a group of its own, it outlives a signal to the client's group.
+        // In its own process group, the sweeper survives a signal to the client's group.
         command.arg(SWEEP).arg(&path).process_group(0).spawn()
     });
     if let Err(error) = sweeper {
@@ -71,12 +75,12 @@ pub(super) fn entered() -> Option<PathBuf> {
     os::lock(&FOLDER).as_ref().map(|(folder, _)| folder.path().to_owned())
 }
 
-/// Removes the folder.
+/// Removes the directory.
 pub(super) fn leave() {
     drop(os::lock(&FOLDER).take());
 }
 
-/// Creates a file in the folder. Fails unless `bytes` fit there.
+/// Creates a file in the directory. Fails unless the disk has free space for `bytes`.
 pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
     let folder = enter()?;
     let shown = folder.parent().unwrap_or(&folder).display();
@@ -91,7 +95,7 @@ pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
     inspect::make_scratch(&folder)
 }
 
-/// Removes `path` once `lock` succeeds, if it is a private folder of this user.
+/// Removes `path` once `lock` succeeds, if it is a private directory of this user.
 pub(super) fn sweep(path: &Path, lock: FlockOperation) {
     let is_named = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
     let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
@@ -100,7 +104,7 @@ pub(super) fn sweep(path: &Path, lock: FlockOperation) {
         && let Ok(folder) = File::open(path)
         && flock(&folder, lock).is_ok()
     {
-        // Usually its owner has removed it.
+        // Ignore errors, because the client has usually removed the directory already.
         fs::remove_dir_all(path).ok();
     }
 }

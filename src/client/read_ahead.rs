@@ -1,7 +1,9 @@
-//! Goes on receiving while the reader of our output rests, as a pager does.
+//! Buffers a response on disk while standard output is blocked, for example by a pager.
 //!
-//! A server ends a response that nobody reads, because it holds a snapshot for it. So a thread reads
-//! the response. It keeps pace with the reader, and uses a [`Spool`] only while that rests.
+//! A server aborts a response that is not being read, because it holds a database snapshot for it.
+//! A background thread therefore reads the response. Normally the thread keeps pace with the
+//! consumer. Only when the consumer stalls does it accumulate data in a [`Spool`] (a temporary
+//! file).
 
 use std::io::{self, Read, Write as _};
 use std::os::fd::OwnedFd;
@@ -16,22 +18,24 @@ use crate::os;
 use crate::os::fs::File;
 use crate::util::streams;
 
-/// Bytes read at a time. The buffer of a socket holds as many, so a shorter response needs no thread.
+/// Bytes read at a time. A socket's buffer holds this much, so a shorter response needs no thread.
 pub(super) const AHEAD_BYTES: usize = 64 << 10;
 
-/// Pieces that wait for the reader. With more, the thread waits.
+/// The number of pieces that may be queued for the consumer before the thread waits.
 const PIECES_MAX: usize = 2;
 
-/// A reader that takes nothing for this long rests. Servers and proxies wait far longer.
+/// After this time without a read, the consumer counts as stalled. Servers and proxies wait far
+/// longer.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// `None` marks the end, so that a thread which has died cannot look like one.
+/// A piece of the data. `None` marks the end explicitly, so that the death of the thread cannot be
+/// mistaken for it.
 type AheadPiece = io::Result<Option<Spool>>;
 
 pub(super) struct ReadAhead {
     pieces: Receiver<AheadPiece>,
     current: Option<SpoolReader<Spool>>,
-    /// Whether the disk has taken all that came while the reader rested.
+    /// Holds the error if the disk could not store everything that arrived during a stall.
     room: io::Result<()>,
 }
 
@@ -39,7 +43,7 @@ impl ReadAhead {
     pub(super) fn new(mut source: Box<dyn Read + Send>) -> Self {
         let (sender, pieces) = bounded(PIECES_MAX);
         let errors = sender.clone();
-        // A send fails only if the reader is gone.
+        // A send fails only if the consumer is gone.
         let work = move || drop(sender.send(receive(&mut source, &sender).map(|()| None)));
         if let Err(error) = os::spawn("read-ahead", work) {
             errors.send(Err(error)).ok();
@@ -47,7 +51,7 @@ impl ReadAhead {
         Self { pieces, current: Some(SpoolReader::new(Spool::new())), room: Ok(()) }
     }
 
-    /// Adds the likely cause to the message of a transfer that has broken off.
+    /// Adds the likely cause to the error message of an aborted transfer.
     fn explain(&self, text: &str) -> String {
         match &self.room {
             Ok(()) => text.to_owned(),
@@ -73,8 +77,8 @@ impl Read for ReadAhead {
     }
 }
 
-/// Runs `write` with a file that leads to `output` through a [`ReadAhead`]. This is for bytes that
-/// may reach the disk only as they are printed, such as those of an encrypted backup.
+/// Runs `write` with a file that feeds `output` through a [`ReadAhead`]. This is for data that may
+/// be stored on disk only in the form in which it is printed, such as an encrypted backup.
 pub(super) fn write_through(
     mut output: File,
     write: &mut dyn FnMut(File) -> Result<(), Failure>,
@@ -90,7 +94,7 @@ pub(super) fn write_through(
     written.map_err(|failure| Failure::new(failure.status, ahead.explain(&failure.text)))
 }
 
-/// Passes on all of `source`, or as much as the reader wants.
+/// The background thread: forwards `source` until it ends or the consumer is dropped.
 fn receive(source: &mut dyn Read, pieces: &Sender<AheadPiece>) -> io::Result<()> {
     let (mut buffer, mut unsent) = (vec![0; AHEAD_BYTES], None);
     loop {

@@ -1,4 +1,8 @@
-//! Parses the JSON responses to SQL requests. Values stay raw, so numbers lose no digits.
+//! Parses the JSON responses to SQL requests, and maps their errors to exit statuses.
+//!
+//! Values stay raw JSON that borrows from the `ResponseBody`, so numbers lose no digits.
+//! `client::parts` splits a long response into *parts*, each of which is parsed here like a whole
+//! response. A `PartPosition` says where a part belongs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +16,7 @@ use super::failure::{Failure, Status};
 use crate::util::error_code::{leaves_outcome_unknown, means_not_ready};
 use crate::util::sql_cause::SqlCause;
 
-/// Ends the message of a failure that comes after a part of the response was printed.
+/// Appended to the message of a failure that occurs after part of the response was printed.
 const INCOMPLETE: &str = "; the output is incomplete";
 
 /// The buffered response body, or one part of it, from which [`Results`] borrow.
@@ -26,7 +30,7 @@ pub(super) struct ResponseBody {
 /// Where a part lies in its response. The default is a whole response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PartPosition {
-    /// The statement of the part's first result, counted from 0.
+    /// The index of the statement to which the part's first result belongs.
     pub(super) first: usize,
     /// Whether that result began in an earlier part.
     pub(super) is_continued: bool,
@@ -47,7 +51,7 @@ impl PartPosition {
         self.first > 0 || self.is_continued
     }
 
-    /// Adds to a failure in this part what it means for the earlier ones.
+    /// Adds a note that the output is incomplete, if earlier parts have been printed.
     pub(super) fn explain(self, mut failure: Failure) -> Failure {
         if self.is_later() {
             failure.text.push_str(INCOMPLETE);
@@ -144,7 +148,8 @@ pub(super) enum StatementReply<'a> {
     Failed(StatementError),
 }
 
-/// The error of one statement. Its message may hold a user's words, so only `cause` may decide.
+/// The error of one statement. The message may quote the user's text, so decisions must be based on
+/// `cause` alone.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct StatementError {
@@ -168,7 +173,7 @@ impl From<&StatementError> for String {
 /// The top-level error of a response.
 struct RequestError {
     text: String,
-    /// The queue reports the error of a statement in this place.
+    /// Whether the write was queued. The queue reports a statement's error at the top level.
     is_queued: bool,
 }
 
@@ -183,7 +188,7 @@ pub(super) struct Rows<'a> {
     pub(super) is_lossless: bool,
     /// Whether an earlier part had rows of this result.
     pub(super) is_continued: bool,
-    /// Whether the result goes on in the next part.
+    /// Whether the result continues in the next part.
     pub(super) has_more: bool,
     pub(super) seconds: Option<f64>,
 }
@@ -228,7 +233,7 @@ impl<'a> Results<'a> {
         Ok(Ok(Results { results, sequence_number, position: PartPosition::default() }))
     }
 
-    /// Marks the results that a cut has divided.
+    /// Sets the position, and flags the results that are split across parts.
     fn at(mut self, position: PartPosition) -> Self {
         if position.is_continued {
             match self.results.first_mut() {
@@ -243,7 +248,7 @@ impl<'a> Results<'a> {
         Results { position, ..self }
     }
 
-    /// The results, each with its statement, counted from 0.
+    /// Returns the results, each with the index of its statement.
     pub(super) fn numbered(&self) -> impl Iterator<Item = (usize, &StatementReply<'a>)> {
         (self.position.first..).zip(&self.results)
     }
@@ -261,7 +266,7 @@ impl<'a> Results<'a> {
         self.error().map(|(position, error)| (position, error.message.as_str()))
     }
 
-    /// The first statement that failed, counted from 0, and why.
+    /// Returns the index and the error of the first statement that failed.
     pub(super) fn error(&self) -> Option<(usize, &StatementError)> {
         self.numbered().find_map(|(position, outcome)| match outcome {
             StatementReply::Failed(why) => Some((position, why)),

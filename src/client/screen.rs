@@ -1,8 +1,9 @@
-//! Escapes control characters in terminal output.
+//! Wraps standard output, and escapes control characters if it is a terminal.
 //!
 //! Values, names and errors may contain untrusted escape sequences that could hide rows, change the
-//! title or inject commands. A terminal gets them as `\u{1b}`. Files and pipes get the raw bytes.
-//! The program marks its own colours with Unicode noncharacters.
+//! window title or inject commands. A terminal receives them in a visible form such as `\u{1b}`,
+//! whereas files and pipes get the raw bytes. The client's own colours are written as Unicode
+//! noncharacters, which `Screen` converts to ANSI sequences after escaping.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,7 +18,7 @@ pub(super) const CYAN: &str = "\u{fdd2}";
 /// Resets the colour.
 pub(super) const PLAIN: &str = "\u{fdd0}";
 
-/// Standard output.
+/// Buffered standard output that escapes control characters for a terminal.
 #[derive(Debug)]
 pub(super) struct Screen<W: Write> {
     sink: BufWriter<W>,
@@ -81,7 +82,8 @@ pub(super) fn message(what: impl fmt::Display) -> String {
     escaped(what.to_string().into(), is_control_code).into_owned()
 }
 
-/// Reads backslash escapes. A letter that `meanings` lacks stands for itself.
+/// Decodes backslash escapes by the table `meanings`. An escaped character that is not in the table
+/// represents itself.
 pub(super) fn unescaped<'t>(text: &'t str, meanings: &[(char, char)]) -> Cow<'t, str> {
     if !text.contains('\\') {
         return text.into();

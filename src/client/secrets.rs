@@ -1,11 +1,10 @@
-//! The commands that make secrets on this machine.
+//! The commands `keygen` and `hash-password`, which create secrets locally, without a server.
 //!
-//! `keygen` makes a key for encrypted backups, in the format of `age-keygen`.
+//! `keygen` generates a key for encrypted backups, in the format of `age-keygen`.
 //!
-//! `hash-password` hashes a password locally for the server's user file.
-//!
-//! The password is typed twice on a terminal, or is the first line of standard input. It is never
-//! an argument, because every local user can see a command line.
+//! `hash-password` hashes a password for the server's user file. The password is typed twice on a
+//! terminal, or is the first line of standard input. It is never an argument, because every local
+//! user can see a command line.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -49,7 +48,7 @@ pub(super) struct Keygen {
 }
 
 impl Keygen {
-    /// Makes the key, and returns what goes to standard output.
+    /// Generates the key, and returns the text for standard output.
     pub(super) fn text(&self, terminal: Terminal) -> Result<Vec<u8>, Failure> {
         let key = encrypt::generate(self.post_quantum);
         let created =
@@ -127,6 +126,7 @@ impl HashPassword {
     }
 }
 
+/// Reads a new password: twice from the terminal, or else from the first line of standard input.
 pub(super) fn ask() -> Result<String, Failure> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::Interrupted => Failure::silent(Status::Interrupted),

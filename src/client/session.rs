@@ -1,4 +1,7 @@
-//! The context that every command of the client receives, and its questions to the user.
+//! The context that every client command receives, and helpers that ask the user for confirmation.
+//!
+//! This `Session` is local to the client process. It is unrelated to the SQL sessions on the
+//! server.
 
 use std::cell::OnceCell;
 use std::io::{self, BufRead as _, IsTerminal as _, StdoutLock, Write as _};
@@ -14,14 +17,15 @@ use crate::restore::Downloads;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) terminal: Terminal,
-    /// Standard output; data only.
+    /// Standard output, which is only for data. Messages go to `terminal`.
     pub(super) output: Screen<StdoutLock<'static>>,
     pub(super) identities: OnceCell<Identities>,
     pub(super) downloads: OnceCell<Downloads>,
 }
 
 impl Session {
-    /// The secret keys. They are read when first needed, and only once, as a file may be a pipe.
+    /// Returns the secret keys for encrypted backups. They are read on first use and only once,
+    /// because a key file may be a pipe.
     pub(super) fn identities(&self) -> Result<&Identities, Failure> {
         if let Some(identities) = self.identities.get() {
             return Ok(identities);
@@ -31,7 +35,8 @@ impl Session {
     }
 }
 
-/// Whether a person types the input. Fails if that person could not see the question.
+/// Whether standard input is a terminal. Fails if it is, but standard error is not, because the
+/// user could not see a question.
 pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
     if io::stdin().is_terminal() && !io::stderr().is_terminal() {
         let text = "nobody can be asked whether to go on, as standard error is no terminal; --yes \
@@ -41,7 +46,7 @@ pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
     Ok(io::stdin().is_terminal())
 }
 
-/// Says what will happen, and fails unless the answer is yes.
+/// Prints what will happen, and fails unless the user answers yes.
 pub(in crate::client) fn confirm(what: &str) -> Result<(), Failure> {
     // An error on stderr cannot be reported.
     write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();

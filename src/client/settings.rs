@@ -1,4 +1,9 @@
-//! `settings`: lists and changes the named settings, and imports the files of a box.
+//! `quorlite settings`: lists and changes the named settings that the cluster replicates to all
+//! members.
+//!
+//! `import` turns one node's flags and configuration files (users and backup targets) into
+//! replicated settings. `restore` recovers the settings of a lost cluster from an encrypted backup
+//! target.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -121,7 +126,8 @@ impl SettingsCommand {
         write_aligned(&mut session.output, &rows)
     }
 
-    /// A dry run, unless it names the `node` that the user has chosen.
+    /// Sends the import request. Without `node` it is a dry run. With `node`, it imports from that
+    /// node, which the user has chosen.
     fn send_import(
         &self,
         node: Option<String>,
@@ -177,10 +183,12 @@ impl SettingsCommand {
     }
 }
 
-/// Reads the file of CDC here, because a node reads no path that a request names.
+/// Converts the value of `settings set` to JSON. A CDC configuration file is read here, because a
+/// node never opens a path from a request.
 fn value_to_send(name: &str, given: &str) -> Result<Value, Failure> {
     if Setting::named(name).ok() != Some(Setting::CDC) || given == CDC_OFF {
-        // An older server reads the stored form. What this client cannot parse is left to the server.
+        // Send the parsed form, which is the one that an older server understands. A value that
+        // this client cannot parse is left for the server to check.
         let given = json!(given);
         return Ok(Setting::named(name).and_then(|it| it.parse(&given)).unwrap_or(given));
     }

@@ -1,4 +1,5 @@
-//! Calls the routes of the cluster's users, backup targets and named settings.
+//! Helpers that call the API routes for the cluster's users, backup targets and named settings, and
+//! report a server that is too old to have them.
 
 use std::time::Duration;
 
@@ -10,14 +11,15 @@ use super::failure::Failure;
 use super::session::Session;
 use crate::backup::TargetSummary;
 
-/// The members try a target first, and the leader then waits for its running backup to end.
+/// The timeout of a change. It is long because the members first test a new backup target, and the
+/// leader then waits for its running backup to finish.
 const ANSWER_MAX: Duration = Duration::from_mins(2);
 
 pub(super) fn get(route: &str, session: &mut Session) -> Result<Value, Failure> {
     send(ClientCall::get(route), session)
 }
 
-/// The backup targets of the called node.
+/// Returns the backup targets that the contacted node uses.
 pub(super) fn targets_in_effect(session: &mut Session) -> Result<Vec<TargetSummary>, Failure> {
     let answer = get("backups/targets", session)?;
     Vec::deserialize(&answer["targets"]).map_err(|_| Failure::not_of_this_api())

@@ -1,8 +1,13 @@
-//! The sidecar `NAME.json` holds the metadata and hash of the backup NAME. `--json` prints it too.
+//! Reads and writes sidecars. The sidecar `NAME.json` holds the metadata of the backup NAME: its
+//! size and hash, when and where it was taken, and its position in the cluster's history.
 //!
-//! A sidecar is trusted only if it is readable and matches its file. A file of that name that is
-//! not a sidecar belongs to the user and is never touched. `sqlite3` leaves no such file: it
-//! stores the sidecar in an extended attribute of the backup, or else in a hidden file.
+//! `backup` uses sidecars to decide which files it may overwrite or prune, and prints the same
+//! fields with `--json`. `restore` uses them to detect a changed file.
+//!
+//! A sidecar is trusted only if it is readable and matches its backup. A file of that name that is
+//! not a sidecar belongs to the user and is never touched. The client's `sqlite3` command must
+//! leave no extra file, so it stores the sidecar in an extended attribute of the backup, or else in
+//! a hidden file.
 
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -36,16 +41,17 @@ const SIDECAR_START: &[u8] = b"{\n  \"bytes\": ";
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Sidecar {
     pub(super) facts: BackupFacts,
-    /// All that the file has, which `--json` passes on.
+    /// The complete JSON, including unknown fields, which `--json` passes on.
     stored: Value,
 }
 
-/// The fields of a sidecar. One that is missing or has another type has its default.
+/// The fields of a sidecar. A field that is missing or has the wrong type gets its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct BackupFacts {
-    /// The name that the backup was given.
+    /// The file name under which the backup was written.
     pub(super) name: Option<String>,
+    /// Orders the backups of one file name pattern, independently of the clock.
     pub(super) sequence: Option<u64>,
     pub(super) bytes: Option<u64>,
     pub(super) sha256: Option<String>,
@@ -54,37 +60,41 @@ pub(super) struct BackupFacts {
     /// In RFC 3339, UTC.
     pub(super) taken_at: Option<String>,
     pub(super) duration_seconds: f64,
-    /// The node that it was taken from.
+    /// The node from which the backup was taken.
     pub(super) node: Option<String>,
     pub(super) raft_index: Option<u64>,
     pub(super) raft_term: Option<u64>,
     pub(super) etag: Option<String>,
-    /// Release 0.5.0 recorded none.
+    /// The random ids of the Raft terms that led to this state, which show whether one backup
+    /// descends from another. Release 0.5.0 did not record them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) lineage: Option<String>,
     #[serde(flatten)]
     pub(super) form: BackupForm,
 }
 
-/// The options that a backup was asked for with.
+/// The format options with which a backup was requested.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct BackupForm {
     #[serde(rename = "fmt")]
     pub(super) format: Option<String>,
     pub(super) vacuum: Option<bool>,
     pub(super) compressed: Option<bool>,
-    /// The tables of a dump. Empty means all, and `None` that they are secret.
+    /// The tables of a dump. Empty means all. `None` if the names are withheld because the backup
+    /// is encrypted.
     pub(super) tables: Option<Vec<String>>,
-    /// The short names of the keys that it is encrypted to.
+    /// The short names of the keys to which the backup is encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) recipients: Option<Vec<String>>,
 }
 
+/// Where a sidecar is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum SidecarPlace {
     #[default]
     Visible,
-    /// For scripts that expect only the backup. The file is used if an attribute cannot be.
+    /// In an extended attribute or, if that is unsupported, in a hidden file. For scripts that
+    /// expect only the backup.
     Hidden,
 }
 
@@ -104,7 +114,7 @@ impl SidecarPlace {
     }
 }
 
-/// Where the sidecar file of this backup is. Without one, it is the visible place.
+/// Returns the path of this backup's sidecar file, or the visible path if it has none.
 pub(super) fn path_of(backup: &Path) -> PathBuf {
     let visible = SidecarPlace::Visible.path_for(backup);
     if Sidecar::read_at(&visible).is_some() {
@@ -121,7 +131,7 @@ pub(super) fn was_edited(backup: &Path) -> bool {
     recorded.is_some_and(|time| time.shows_edit(backup, file.as_deref()))
 }
 
-/// Whether the backup has a valid sidecar `NAME.json`, which takes precedence over other places.
+/// Whether the backup has a valid sidecar `NAME.json`, which takes precedence over hidden ones.
 pub(super) fn is_visible(backup: &Path) -> bool {
     Sidecar::read_at(&SidecarPlace::Visible.path_for(backup)).is_some()
 }
@@ -130,7 +140,7 @@ fn attribute_in_use(backup: &Path) -> Option<Vec<u8>> {
     if is_visible(backup) { None } else { sidecar_attribute::read(backup) }
 }
 
-/// How a message refers to the sidecar of this backup.
+/// Returns the words with which a message refers to this backup's sidecar.
 pub(super) fn name_in_messages(backup: &Path) -> String {
     match attribute_in_use(backup) {
         Some(_) => "its sidecar attribute".to_owned(),
@@ -172,7 +182,7 @@ impl Sidecar {
         Sidecar { stored: json!(facts), facts }
     }
 
-    /// The sidecar of this backup, if there is one that can be read.
+    /// Reads the sidecar of this backup. Returns `None` if it is missing or invalid.
     pub(super) fn read(backup: &Path) -> Option<Sidecar> {
         match attribute_in_use(backup) {
             Some(json) => Sidecar::parse(&json),
@@ -180,7 +190,7 @@ impl Sidecar {
         }
     }
 
-    /// The sidecar in this file, whatever its name.
+    /// Reads the sidecar that is stored in the file `path`.
     pub(super) fn read_at(path: &Path) -> Option<Sidecar> {
         read(path).as_deref().and_then(Sidecar::parse)
     }
@@ -218,14 +228,15 @@ impl Sidecar {
         self.stored = self.with(json!({ "modified": ModificationTime::record(backup) }));
     }
 
-    /// Stores the sidecar in an attribute of `backup`. Returns false if its file system cannot.
+    /// Stores the sidecar in an extended attribute of `backup`. Returns `false` if the file system
+    /// does not support that.
     pub(super) fn write_attribute(&self, backup: &Path) -> bool {
         sidecar_attribute::write(backup, &self.stored.to_string())
     }
 
     fn parse(text: &[u8]) -> Option<Sidecar> {
         let stored: Map<_, _> = serde_json::from_slice(text).ok()?;
-        // One wrong field must not hide the checksum.
+        // Drop invalid fields individually, so that one of them cannot hide the checksum.
         let mut usable = stored.clone();
         usable.retain(|key, value| BackupFacts::deserialize(json!({ key: value })).is_ok());
         let facts = BackupFacts::deserialize(Value::from(usable)).ok()?;
@@ -233,7 +244,8 @@ impl Sidecar {
         is_sidecar.then(|| Sidecar { facts, stored: stored.into() })
     }
 
-    /// The sidecar as it is stored in `place`, for the file that is now at `path`.
+    /// Returns the sidecar to store at `location`. A hidden sidecar also records the identity of
+    /// the backup, which is currently at `path`.
     pub(super) fn stored_in(&self, place: SidecarPlace, path: &Path) -> Sidecar {
         match place {
             SidecarPlace::Visible => self.clone(),
@@ -267,13 +279,13 @@ impl Sidecar {
         self.facts.etag.as_deref().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
     }
 
-    /// The state that the backup holds.
+    /// Identifies the state of the database that the backup holds.
     pub(super) fn data_version(&self) -> DataVersion {
         let lineage = Lineage::parse(self.facts.lineage.as_deref().unwrap_or_default());
         DataVersion::of_etag(self.etag().unwrap_or_default(), &lineage)
     }
 
-    /// Whether both backups were asked for with the same options.
+    /// Whether both backups were requested with the same format options.
     pub(super) fn has_form_of(&self, other: &Sidecar) -> bool {
         self.facts.form == other.facts.form
     }
@@ -282,12 +294,13 @@ impl Sidecar {
         self.facts.form.format.as_deref() == Some("sql")
     }
 
-    /// The tables of a dump. Empty means all, and `None` that they are secret.
+    /// The tables of a dump. Empty means all. `None` if the names are withheld because the backup
+    /// is encrypted.
     pub(super) fn tables(&self) -> Option<Vec<&str>> {
         Some(self.facts.form.tables.as_ref()?.iter().map(String::as_str).collect())
     }
 
-    /// The short names of the keys that the backup is encrypted to. Empty if it is clear.
+    /// The short names of the keys to which the backup is encrypted. Empty if it is unencrypted.
     pub(super) fn recipients(&self) -> &[String] {
         self.facts.form.recipients.as_deref().unwrap_or_default()
     }
@@ -371,7 +384,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_has_not_changed() {
         let folder = tempfile::tempdir().unwrap();
-        // Opening a folder succeeds, but reading it fails.
+        // Opening a directory succeeds, but reading it fails.
         let path = folder.path().join("a.db");
         std::fs::create_dir(&path).unwrap();
         let bytes = path.metadata().unwrap().len();

@@ -1,7 +1,8 @@
-//! Holds bytes of any length: a few in memory, and more in a temporary file without a name.
+//! A byte buffer of any length, which starts in memory and spills to an unlinked temporary file.
 //!
-//! If the disk takes no more, the rest stays in memory. So work that fits the memory needs no disk.
-//! A caller without a limit of its own must ask [`Spool::check_room`].
+//! The client uses it for request bodies, scripts and responses that may not fit in memory. If the
+//! file cannot be written, further bytes stay in memory, so work that fits in memory needs no disk.
+//! A caller that has no size limit of another kind must therefore call [`Spool::check_space`].
 
 use std::borrow::Borrow;
 use std::io::{self, Read, Write};
@@ -13,22 +14,24 @@ use super::inspect::scratch_folder;
 use crate::os;
 use crate::os::fs::{self, File};
 
-/// More than an ordinary request, which then wears no disk.
+/// The size at which a spool spills to disk. An ordinary request is smaller, and so causes no disk
+/// wear.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 
 /// The size of a write to the file.
 const BLOCK_BYTES: usize = 128 << 10;
 
-/// The blocks in the files of all spools. As many must stay free, because a node may share the disk.
+/// The number of blocks in the files of all spools. At least as much space must stay free, because
+/// a node may share the disk.
 static BLOCKS: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) struct Spool {
     file: Option<File>,
     blocks: usize,
-    /// What follows the blocks of the file.
+    /// The bytes that follow the blocks in the file.
     tail: Vec<u8>,
     tail_max: usize,
-    /// Why the file takes no more.
+    /// The error that stopped the file from growing.
     disk_error: Option<io::Error>,
 }
 
@@ -41,7 +44,7 @@ impl Spool {
         Self { file: None, blocks: 0, tail, tail_max: MEMORY_BYTES_MAX, disk_error: None }
     }
 
-    /// One that holds only a block in memory.
+    /// Creates a spool that keeps only about one block in memory.
     pub(super) fn on_disk() -> Self {
         let mut spool = Self::new();
         spool.tail_max = BLOCK_BYTES;
@@ -52,7 +55,7 @@ impl Spool {
         self.file_bytes() + self.tail.len() as u64
     }
 
-    /// Fails once further bytes would stay in memory.
+    /// Fails if the file cannot grow, so that further bytes would stay in memory.
     pub(super) fn check_room(&self) -> io::Result<()> {
         self.disk_error.as_ref().map_or(Ok(()), |error| {
             Err(io::Error::other(format!(
@@ -114,7 +117,7 @@ impl Drop for Spool {
     }
 }
 
-/// Reads a spool that it owns, shares or borrows.
+/// Reads a spool, which may be owned, shared or borrowed.
 pub(super) struct SpoolReader<S> {
     pub(super) spool: S,
     pub(super) offset: u64,
@@ -143,7 +146,7 @@ impl<S: Borrow<Spool>> Read for SpoolReader<S> {
     }
 }
 
-/// The failure of a spool that holds SQL.
+/// Returns the failure for an I/O error of a spool that holds SQL.
 pub(super) fn not_kept(error: impl Into<io::Error>) -> Failure {
     Failure::local("cannot keep the input", &error.into())
 }

@@ -1,7 +1,10 @@
-//! Reads SQL files in UTF-8 or UTF-16, with any line endings.
+//! Reads SQL files in UTF-8 or UTF-16, with any line endings, and yields UTF-8 that is safe to give
+//! to SQLite.
 //!
-//! SQLite does not end a `--` comment at a lone carriage return, and it stops at a NUL. Both would
-//! silently drop statements. So CR line endings are converted to LF, and a NUL is an error.
+//! SQLite does not end a `--` comment at a lone carriage return, and it stops reading at a NUL.
+//! Both would silently drop statements, so CR line endings are converted to LF, and a NUL is an
+//! error. The first line break outside quotes determines the file's line ending. A file that is
+//! really a database, or is compressed or encrypted, is refused with advice.
 
 use std::io::{self, Read};
 
@@ -20,21 +23,22 @@ const DATABASE: &str = "a SQLite database, not SQL text. To replace the cluster'
 const COMPRESSED: &str = "compressed, not SQL text. Decompress it first, or load it as a backup \
                           with: quorlite restore FILE";
 
-/// Bytes read at once.
+/// Bytes read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The text of a file or of standard input.
+/// A reader that normalises the SQL text of a file or of standard input.
 pub(super) struct SqlText<R> {
     source: Utf8<R>,
     state: LineEndState,
     chunk: Vec<u8>,
     /// The read position in `chunk`.
     at: usize,
-    /// The first bytes, as far as they identify a backup.
+    /// The first bytes of the input, enough to recognise a backup file.
     start: Vec<u8>,
 }
 
-/// The lexer state until the line ending is detected, and then that line ending.
+/// The state of line-ending detection: a lexer state until the first line break outside quotes, and
+/// then the detected line ending.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LineEndState {
     Plain,
@@ -165,7 +169,7 @@ impl<R: Read> Read for SqlText<R> {
 mod tests {
     use super::*;
 
-    /// Gives a byte at a time.
+    /// A reader that returns one byte at a time.
     struct Slow<'a>(&'a [u8]);
 
     impl Read for Slow<'_> {

@@ -1,6 +1,8 @@
-//! Limits the length of one statement or line, for all readers of SQL.
+//! Limits the length of one statement or line, for all of the client's readers of SQL.
 //!
-//! A failed allocation aborts the program. So the limit follows the memory that it may have.
+//! An unclosed quote can turn the rest of a large file into one statement, and a failed allocation
+//! aborts the program. The limit is therefore derived from the memory and address space that the
+//! process may use, so that the user gets an error message instead.
 
 use std::io;
 use std::sync::LazyLock;
@@ -10,13 +12,15 @@ use crate::db::splitter::{
 };
 use crate::os::MachineMemory;
 
-/// A statement of this length fits wherever the client starts.
+/// A statement of this length is always allowed, because it fits on any machine that can run the
+/// client.
 const SHORT_BYTES_MAX: usize = 1 << 20;
 
-/// The address space of stacks, buffers and other statements.
+/// The address space that is set aside for stacks, buffers and other statements.
 const RESERVED_BYTES: u64 = 32 << 20;
 
-/// A statement is in memory twice on its way. A growing buffer reserves as much again.
+/// A statement is in memory twice while it is sent. A growing buffer reserves address space for a
+/// third copy, hence `RESERVED_COPIES`.
 const RESIDENT_COPIES: u64 = 2;
 const RESERVED_COPIES: u64 = 3;
 
@@ -36,8 +40,8 @@ pub(super) fn check_length(bytes: usize) -> io::Result<()> {
     Err(too_long(STATEMENT_BYTES_MAX.min(*FITTING_BYTES_MAX), STATEMENT_BYTES_MAX))
 }
 
-/// Like [`check_length`], for a dump that runs in a local file. Only its buffer must be able to
-/// double, because SQLite reports its own lack of memory as an error.
+/// Like [`check_length`], for a dump that runs in a local database file. Only the statement's
+/// buffer must be able to double, because SQLite reports its own allocation failures as errors.
 pub(super) fn check_dumped_length(bytes: usize) -> io::Result<()> {
     if bytes <= SHORT_BYTES_MAX || bytes <= DUMPED_BYTES_MAX && has_memory_for(bytes, 2) {
         return Ok(());
@@ -45,8 +49,8 @@ pub(super) fn check_dumped_length(bytes: usize) -> io::Result<()> {
     Err(too_long(bytes.min(DUMPED_BYTES_MAX), DUMPED_BYTES_MAX))
 }
 
-/// Whether the allocator grants `copies` times this size now. A cgroup fails no allocation, so its
-/// limit is checked separately.
+/// Whether `copies` times `bytes` can be allocated right now. A cgroup's limit does not make
+/// allocations fail, so it is checked separately.
 pub(super) fn has_memory_for(bytes: usize, copies: usize) -> bool {
     static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(crate::os::memory_bytes);
     let mut probe = Vec::<u8>::new();
@@ -65,8 +69,8 @@ fn too_long(bytes_max: usize, ceiling: usize) -> io::Error {
     ))
 }
 
-/// Frees the spare room of a long statement, and refuses it if it ends inside quotes. SQLite's
-/// error would repeat all of that text.
+/// Frees the spare capacity of a long statement. Refuses a long statement that ends inside quotes,
+/// because SQLite's error message would repeat all of that text.
 pub(super) fn finish(mut text: String) -> io::Result<String> {
     if text.len() > UNCLOSED_BYTES_MAX {
         if Splitter::ends_in_quotes(&text) {

@@ -1,7 +1,11 @@
-//! Brings back the settings that an encrypted target holds: with a restore into a new cluster, with
-//! `settings restore`, and with `backups resume`.
+//! Restores a lost cluster's users and settings from an encrypted backup target (a destination of
+//! scheduled backups), where they are stored next to the data.
 //!
-//! Such a file proves no sender, so all that is taken from it is shown.
+//! This happens during `restore` into a new cluster, with `settings restore`, and with
+//! `backups resume`, which restores the list of targets.
+//!
+//! Encryption does not authenticate the author of the settings file, so everything that is taken
+//! from it is shown to the user.
 
 use std::path::Path;
 
@@ -20,11 +24,12 @@ use crate::settings::routes::RestoredSettings;
 use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 
-/// What is left to do about the settings once the rows are restored.
+/// What remains to be done about the settings after the data has been restored.
 #[derive(Default)]
 pub(super) struct SettingsPlan {
     settings: Option<StoredSettings>,
-    /// Unreadable settings do not keep the rows from coming back.
+    /// An error in reading or applying the settings. It is reported last, so that it does not
+    /// prevent the data from being restored.
     failure: Option<Failure>,
     /// The command that restores only the settings.
     command: Advice,
@@ -36,7 +41,8 @@ fn restore_command(cluster: &str, source: &Advice) -> Advice {
 }
 
 impl SettingsPlan {
-    /// Decides and shows what a restore with this `ancestry` brings back. It changes nothing.
+    /// Decides and prints which settings a restore of a state with this `ancestry` brings back.
+    /// Changes nothing.
     pub(super) fn of_restore(
         origin: &ArchiveOptions,
         ancestry: &Lineage,
@@ -69,12 +75,13 @@ impl SettingsPlan {
                     Some(Ok((restored, _))) if restored.is_own => plan.advice.clear(),
                     Some(Ok(_)) => plan.settings = Some(settings),
                     Some(Err(why)) if origin.is_url() => plan.failure = Some(why),
-                    // Released scripts restore from a file as a user who may only load rows.
+                    // Only warn, because existing scripts restore from a file of targets as a user
+                    // who may only load data.
                     Some(Err(why)) => warn(plan.missing(&why)),
                     None => {}
                 }
             }
-            // The key of an old moment need not open the newest file.
+            // Only warn, because the key for an old state may not decrypt the newest settings file.
             Err(why) if why.is_locked() && !origin.is_url() => warn(plan.missing(&why.into())),
             Err(why) => plan.failure = Some(why.into()),
         }
@@ -99,7 +106,7 @@ impl SettingsPlan {
     }
 }
 
-/// `settings restore`. Returns the server's answer.
+/// Runs `settings restore`, and returns the server's response.
 pub(super) fn restore(
     cluster: &str,
     from: Option<&Path>,
@@ -124,7 +131,8 @@ pub(super) fn restore(
     Ok(answer)
 }
 
-/// The targets for `backups resume`. They will get all data, so a terminal is asked first.
+/// Returns the stored targets for `backups resume`. They will receive all the data, so on a
+/// terminal the user must confirm first.
 pub(super) fn targets(
     cluster: &str,
     from: Option<&Path>,
@@ -173,7 +181,7 @@ fn preview(
     Ok((restored, answer))
 }
 
-/// Returns the answer also as it came, for `--json`.
+/// Sends the settings. Returns the response both parsed and as raw JSON, for `--json`.
 fn send(
     settings: &StoredSettings,
     dry_run: bool,

@@ -1,4 +1,5 @@
-//! Colours, progress and messages for the user.
+//! Messages, progress bars and spinners for the user of the client, and the decision whether to use
+//! colours.
 //!
 //! All output here goes to standard error. Progress is shown only if that is a terminal.
 
@@ -38,7 +39,7 @@ pub(super) fn print_error(what: impl fmt::Display) {
     warn(format_args!("quorlite: {what}"));
 }
 
-/// The command that is running, as a shell takes it. It leaves out passwords.
+/// Returns the running command line, quoted for a shell and without passwords.
 pub(super) fn command_line() -> String {
     let mut words = vec!["quorlite".to_owned()];
     for word in std::env::args_os().skip(1) {
@@ -115,7 +116,7 @@ impl Spinner {
         self.bar.is_some()
     }
 
-    /// Replaces the text beside the spinner.
+    /// Replaces the text next to the spinner.
     pub(super) fn set_message(&self, text: String) {
         if let Some(bar) = &self.bar {
             bar.set_message(text);
@@ -145,7 +146,8 @@ impl Drop for ProgressMeter {
     }
 }
 
-/// From now on, prints the warnings that code of the server logs.
+/// Installs a logger that prints the warnings logged by code that the client shares with the
+/// server.
 pub(super) fn show_logged_warnings() {
     struct Logger;
     impl log::Log for Logger {

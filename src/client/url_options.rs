@@ -1,4 +1,5 @@
-//! The options of `backups add URL`. Each is another way to write a parameter of the URL.
+//! The options of `backups add URL`, such as `--keep`. Each is an alternative way to write a query
+//! parameter of the backup target's URL.
 
 use super::failure::Failure;
 use crate::util::target_url::{TargetUrl, UrlError, is_url};
@@ -39,7 +40,8 @@ impl UrlOptions {
         !self.parameters().is_empty()
     }
 
-    /// Adds the options to a URL. The name of a file stays as it is.
+    /// Adds the options to `source`, which must be a URL if any option is given. Without options,
+    /// returns `source` unchanged, even if it is a file name.
     pub(super) fn apply(&self, source: &str) -> Result<String, Failure> {
         if !self.is_given() {
             return Ok(source.to_owned());

@@ -1,6 +1,6 @@
-//! `users`: lists the users, and changes those of the cluster.
+//! The `users` command, which lists the users and changes those that are stored in the cluster.
 //!
-//! Secrets are made and hashed here, so only hashes leave this machine.
+//! Passwords and tokens are generated and hashed in the client, so only hashes leave this machine.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,8 @@ impl UsersCommand {
         let (body, secret) = self.request()?;
         match settings_call::change(method, route, &json!(body), session) {
             Ok(answer) => self.report(answer, secret, session),
-            // An administrator who has changed the own password would be locked out without it.
+            // The outcome is unknown, so print the secret anyway. An administrator who has changed
+            // their own password would be locked out without it.
             Err(failure) if failure.status == Status::Unknown && secret.is_some() => {
                 let note = "the printed secret works only if the change was made: try it";
                 let (username, warnings) = (body.username, vec![note.to_owned()]);
@@ -126,7 +127,7 @@ impl UsersCommand {
         Some(words.map(str::to_owned).collect())
     }
 
-    /// The body, and the secret that was made for it.
+    /// Returns the request body, and the secret if one was generated.
     fn request(&self) -> Result<(UserRequest, Option<String>), Failure> {
         let mut body = UserRequest {
             username: self.name.clone().unwrap_or_default(),
@@ -158,7 +159,7 @@ impl UsersCommand {
         secret: Option<String>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        // The secret must be printed even if the answer cannot be read.
+        // The secret must be printed even if the response cannot be parsed.
         let ChangedUser { warnings, .. } = backups::read(&answer).unwrap_or_default();
         warnings.iter().map(message).for_each(warn);
         let field = if self.action == UserAction::Token { "token" } else { "password" };

@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::duration::Span;
 use crate::size;
 
-/// Why a value is refused. `clap` names the option and the value before it.
+/// The reason why a value is invalid. `clap` prints the option and the value before this message.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadValue {
-    /// The text says what is wanted.
+    /// The text describes what is expected.
     #[error("not {0}")]
     Not(&'static str),
     #[error("a duration is never negative")]
@@ -33,15 +33,16 @@ pub(super) fn read_size(text: &str) -> Result<u64, BadValue> {
     size::parse(text).ok_or(BadValue::Not("a number of bytes such as 4096, 500M or 2G"))
 }
 
-/// Returns the word for a value on the command line.
+/// Returns the spelling of an enum value on the command line.
 pub(super) fn name_of(value: &impl clap::ValueEnum) -> String {
     value.to_possible_value().expect("no value is skipped").get_name().to_owned()
 }
 
-/// The name under which `clap` keeps the parameters of a statement.
+/// The id under which `clap` stores the parameters of an SQL statement.
 pub(super) const PARAMETERS: &str = "parameters";
 
-/// Hides the sign of a parameter from `clap`. No word of a command line can hold it.
+/// Prefixed to a negative number so that `clap` does not parse it as an option. No real argument
+/// can contain a NUL.
 pub(super) const NUMBER_MARK: char = '\0';
 
 pub(super) fn read_parameter(text: &str) -> Result<String, &'static str> {

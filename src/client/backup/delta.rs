@@ -1,7 +1,11 @@
-//! `backup --delta`: builds the new backup from an old one and the pages that differ.
+//! `backup --delta`: builds the new backup from an old backup and the pages that have changed.
 //!
-//! The old file is only read. It needs no sidecar and may be damaged, because the server's SHA-256
-//! proves the result. If a delta cannot work, the client says why and downloads the whole backup.
+//! To avoid transferring the whole database, the client sends checksums of the old backup (the
+//! base), and the server responds with a delta that contains only the pages that differ.
+//!
+//! The base is only read. It needs no sidecar (the metadata file of a backup) and may even be
+//! damaged, because the result is verified against the server's SHA-256. If a delta cannot be used,
+//! the client prints the reason and downloads the whole backup.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Seek as _};
@@ -27,7 +31,7 @@ pub(super) struct DeltaBase {
     bytes: u64,
 }
 
-/// Why a backup has no base, and is transferred whole.
+/// Why there is no old backup to build on, so that the whole database must be transferred.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoDeltaBase {
     #[error(transparent)]
@@ -41,7 +45,7 @@ pub(super) enum NoDeltaBase {
 }
 
 impl DeltaBase {
-    /// Opens the target, or the newest backup of a pattern.
+    /// Opens the existing output file or, if the name is a pattern, the newest matching backup.
     pub(super) fn find(
         destination: &FileDestination,
         spec: &BackupSpec,
@@ -62,13 +66,14 @@ impl DeltaBase {
         Ok(DeltaBase { path, file, bytes })
     }
 
-    /// Opens the body of the request.
+    /// Returns the body of the delta request, which is a stream of checksums of the base.
     pub(super) fn checksums(&self) -> io::Result<OpenedBody> {
         let sums = delta::checksums(self.rewound()?, self.bytes);
         Ok((Box::new(sums), Some(delta::checksums_bytes(self.bytes))))
     }
 
-    /// Says why a whole transfer must follow this response, if it must.
+    /// Returns the reason to fall back to a full download after this response to a delta request,
+    /// or `None` if no fallback is needed.
     pub(super) fn fallback_reason(
         &self,
         response: &Result<ServerResponse, Failure>,
@@ -93,13 +98,14 @@ impl DeltaBase {
 }
 
 impl BackupRequest<'_> {
-    /// Makes the next request ask for the whole database.
+    /// Prints why no delta can be used, and makes the next request fetch the whole database.
     pub(super) fn give_up_delta(&mut self, why: impl Display) {
         self.base = None;
         self.terminal.remark(format_args!("{why}, so the whole database is copied"));
     }
 
-    /// Passes the new backup to `write` in chunks. On error the written bytes are no valid backup.
+    /// Applies the delta in `response` to `base`, and passes the new backup to `write` in chunks.
+    /// On error, the bytes written so far are not a valid backup.
     pub(super) fn patch(
         &self,
         base: &DeltaBase,

@@ -1,8 +1,15 @@
-//! The destination of a backup and its locked temporary file.
+//! Resolves where a backup goes (a file, a pipe or standard output), and creates its temporary
+//! file.
 //!
-//! A backup is written to `.NAME.part` beside its target. The lock on that file excludes other
-//! runs. NAME is the unexpanded pattern, so runs of one pattern share the lock and remove each
-//! other's leftovers. If another user owns that name, `temp_names` picks a random one.
+//! A backup to a file is first written to `.NAME.part` in the same directory, so that the old
+//! backup stays intact until the new one is complete. A lock on that file excludes concurrent runs.
+//! NAME is the unexpanded file name pattern, such as `app-%Y%m%d.db`, so all runs with the same
+//! pattern share the lock and remove each other's leftovers. If another user owns that name,
+//! `temp_names` picks a random one. Another user's symlinks and pipes are refused, because they
+//! could redirect the backup.
+//!
+//! In this file, the target is the final path of the backup, and its sidecar is the metadata file
+//! that describes it.
 
 use std::ffi::OsString;
 use std::io;
@@ -28,34 +35,37 @@ use crate::os;
 use crate::os::fs::{self, File, Metadata, OpenOptions};
 use crate::storage::copies;
 
-/// Suffix of the scratch folder for verification.
+/// Suffix of the temporary directory that verification uses.
 const SCRATCH: &str = ".check";
 
 /// Attempts to create and lock the temporary file, which another run may remove in between.
 const TRIES_MAX: usize = 10;
 
-/// Timeout for the folder lock. Any user who can read the folder can hold it indefinitely.
+/// Timeout for the directory lock, which any user who can read the directory could hold forever.
 const FOLDER_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Polling interval for the folder lock.
+/// Polling interval for the directory lock.
 const FOLDER_POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// Names of standard output. It may be a socket or a file that is appended to, so none is opened.
+/// Paths that mean standard output. They are never opened, because standard output may be a socket,
+/// or a file that is open for appending.
 const STDOUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
+/// The kind of output that `-o` specifies.
 pub(super) enum BackupOutput {
     Stdout,
-    /// A shell turns `>(command)` into a name such as `/dev/fd/63`. Nothing can be renamed there.
+    /// A FIFO, such as the `/dev/fd/63` that a shell substitutes for `>(command)`. The backup is
+    /// streamed, because a file cannot be renamed onto a pipe.
     Pipe(PathBuf),
     File(FileDestination),
 }
 
-/// Where the backups of a command go.
+/// The directory and the file name pattern of a backup to a file.
 #[derive(Debug)]
 pub(super) struct FileDestination {
     folder: PathBuf,
     pub(super) pattern: FileNamePattern,
-    /// The random part of fallback names.
+    /// The random part of the temporary names that are used when the predictable names are taken.
     token: String,
 }
 
@@ -66,13 +76,17 @@ pub(super) struct PartFile {
     pub(super) file: File,
     /// Writes `file`, if the backup is encrypted.
     pub(super) encryptor: Option<BackupEncryptor>,
-    /// If the target's folder only streams, this is the file there, and `file` is in `TMPDIR`.
+    /// Set if the target's directory supports only sequential writes, as a mounted bucket does.
+    /// `file` is then in `TMPDIR`, and is copied to this file in the target's directory at the end.
     pub(super) remote: Option<Box<PartFile>>,
 }
 
-/// A folder lock that serialises publishing and pruning. The temporary file's lock excludes no
-/// other run after the rename. If locking is unsupported or times out, the run continues unlocked,
-/// and another run that ends at the same moment may miss a sidecar.
+/// A lock on the backup directory that serialises publishing (renaming a backup into place) and
+/// pruning.
+///
+/// The temporary file's lock is not enough, because it excludes no other run after the rename. If
+/// locking is unsupported or times out, the run continues without the lock, and another run that
+/// finishes at the same time may miss a sidecar.
 pub(super) struct FolderLock {
     _lock: Option<File>,
 }
@@ -129,7 +143,8 @@ impl FileDestination {
         FileDestination { folder, pattern, token: os::random_name() }
     }
 
-    /// Follows a symlink, so that the backup replaces its target and not the link.
+    /// Follows symlinks, so that the backup replaces the linked file and not the link itself. Fails
+    /// if the path exists and is not a regular file.
     fn resolved(self) -> Result<FileDestination, Failure> {
         let path = self.target(Timestamp::UNIX_EPOCH);
         refuse_foreign_symlinks(&path)?;
@@ -161,7 +176,7 @@ impl FileDestination {
         self.beside(self.pattern.name(at))
     }
 
-    /// The path of this name in the folder.
+    /// Returns the path of `name` in the backup directory.
     pub(super) fn beside(&self, name: impl AsRef<Path>) -> PathBuf {
         if self.folder == Path::new(".") {
             name.as_ref().to_owned()
@@ -170,7 +185,7 @@ impl FileDestination {
         }
     }
 
-    /// Returns the temporary names with the suffix `kind`, such as `.NAME.part`.
+    /// Returns the temporary names with this suffix, such as `.NAME.part`.
     pub(super) fn temp_names(&self, kind: &str) -> TempNames {
         let named = |token: &str| {
             let mut name = OsString::from(".");
@@ -182,7 +197,7 @@ impl FileDestination {
         TempNames { plain: named(""), random: named(&format!(".{}", self.token)) }
     }
 
-    /// Creates and locks the temporary file. Fails at once if another run holds it.
+    /// Creates and locks the temporary file. Fails immediately if another run holds the lock.
     pub(super) fn begin(&self) -> Result<PartFile, Failure> {
         let names = self.temp_names(".part");
         let (shown, folder) = (names.plain.display(), self.folder.display());
@@ -212,14 +227,14 @@ impl FileDestination {
                     remote: Some(Box::new(part)),
                 });
             }
-            // The other run removes the file.
+            // Another run mistook the new file for a leftover and will remove it, so try again.
             temp_path.forget();
         }
         Err(Failure::local_file(format!("{shown} vanishes each time it is made")))
     }
 
-    /// Creates the scratch folder for verification. It is on the target's disk, where space is
-    /// expected, and has a name that the next run can clean up.
+    /// Creates the temporary directory for verification. It is on the target's disk, where free
+    /// space can be expected, and has a predictable name so that the next run can clean it up.
     pub(super) fn make_scratch(&self) -> Result<TempPath, Failure> {
         let names = self.temp_names(SCRATCH);
         let what = || format!("cannot make {}", names.plain.display());
@@ -250,8 +265,8 @@ impl PartFile {
         self.temp_path.path()
     }
 
-    /// Fails if a foreign file has the sidecar's name, or if SQLite would apply an existing WAL or
-    /// journal to the new database.
+    /// Fails if a file that Quorlite did not write has the sidecar's name, or if SQLite would apply
+    /// an existing WAL or journal to the new database.
     pub(super) fn check_target(
         &self,
         target: &Path,
@@ -280,7 +295,7 @@ impl PartFile {
     }
 }
 
-/// Returns the output for `path`, unless it is to be a file.
+/// Returns the output for `path` if it is standard output or a pipe, and otherwise `None`.
 pub(super) fn stream_at(path: &Path) -> Option<BackupOutput> {
     if STDOUT.iter().any(|name| path == Path::new(name)) {
         return Some(BackupOutput::Stdout);
@@ -304,6 +319,6 @@ pub(super) fn open_pipe(path: &Path) -> Result<File, Failure> {
     refuse_foreign_symlinks(path)?;
     check(fs::metadata(path).map_err(failed)?)?;
     let pipe = OpenOptions::new().write(true).open(path).map_err(failed)?;
-    // The name may lead elsewhere by now.
+    // Check the opened file too, because the path may have been replaced since the first check.
     check(pipe.metadata().map_err(failed)?).map(|()| pipe)
 }

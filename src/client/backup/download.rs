@@ -1,7 +1,9 @@
-//! Streams a backup through one buffer while counting and hashing it.
+//! Reads the body of a backup response, and detects a truncated or wrong transfer.
 //!
-//! Checks that the transfer ended properly, the announced length and digest, the first bytes, and
-//! the length in the database header. It does not verify the contents.
+//! The body is streamed through one buffer while it is counted and hashed. The checks cover the end
+//! of the transfer, the announced length and digest, the first bytes, the last bytes of a dump, and
+//! the length in the database header. The contents are not verified here; `run` does that for a
+//! backup to a file.
 
 use std::io::{self, Read};
 
@@ -23,17 +25,17 @@ pub(super) const START_BYTES: usize = 100;
 /// Bytes kept to check the end of a dump.
 const END_BYTES: usize = 16;
 
-/// Headers that announce the SHA-256 of the body (RFC 9530; `Digest` is their ancestor).
+/// Headers that announce the SHA-256 of the body (RFC 9530, and its predecessor `Digest`).
 const DIGEST_HEADERS: [&str; 3] = ["repr-digest", "content-digest", "digest"];
 
-/// Takes the next piece of a backup.
+/// A callback that receives the next chunk of a backup.
 pub(super) type ChunkSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>;
 
 /// The size and hash of a complete download.
 pub(super) struct Downloaded {
     pub(super) bytes: u64,
     pub(super) sha256: [u8; 32],
-    /// The bytes of the checksums and the delta, if a delta made the backup.
+    /// For a `--delta` backup, the bytes transferred: the checksums sent plus the pages received.
     pub(super) transferred: Option<u64>,
 }
 
@@ -41,8 +43,10 @@ pub(super) struct Downloaded {
 pub(super) enum DownloadError {
     /// The transfer broke off after this many bytes were written. A retry may succeed.
     Truncated(u64, String),
-    /// A delta did not give the backup. A whole transfer may succeed.
+    /// Applying a delta (only the changed pages) did not produce the backup. A full download may
+    /// succeed.
     DeltaMismatch(String),
+    /// Any other failure, which is not retried.
     Failed(Failure),
 }
 
@@ -106,7 +110,7 @@ pub(super) fn copy(
     }
 }
 
-/// Fills the buffer unless the end comes first.
+/// Reads until the buffer is full or the input ends, and returns the number of bytes read.
 pub(super) fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len()

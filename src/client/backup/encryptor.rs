@@ -1,7 +1,9 @@
-//! Encrypts a backup on a thread of its own.
+//! Encrypts a backup for `--recipient` on a separate thread while it is being downloaded.
 //!
-//! A backup that is verified also goes to a private clear file. The thread then reads that file, so
-//! it can fall behind the download and catch up during the check.
+//! The downloading thread normally passes plaintext chunks to the encryption thread through a small
+//! queue. Verification needs the plaintext, so a backup that will be verified is also written to a
+//! private temporary file. The encryption thread then reads its input from that file, which lets it
+//! fall behind the download and catch up during verification.
 
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
@@ -23,17 +25,20 @@ use crate::os;
 use crate::os::fs::{self, File};
 use crate::storage::durable;
 
-/// Pieces that may wait in memory: 2 MiB even out the pace of the two threads.
+/// Maximum number of chunks queued in memory. These 2 MiB even out the pace of the two threads.
 const IN_MEMORY_MAX: usize = 8;
 
-/// Pieces that may wait in the clear file: a gigabyte, for which the queue takes 128 KiB.
+/// Maximum number of chunks waiting in the plaintext file. They add up to a gigabyte, for which the
+/// queue itself needs 128 KiB.
 const IN_FILE_MAX: usize = 4096;
 
+/// A message to the encryption thread.
 enum ClearChunk {
     InMemory(Vec<u8>),
-    /// The next so many bytes of the clear file.
+    /// The length of the next chunk, which must be read from the plaintext file.
     InFile(usize),
-    /// Without this the result does not open, so a failed download never looks whole.
+    /// The backup is complete. Without this message the output cannot be decrypted, so a failed
+    /// download never looks complete.
     End,
 }
 
@@ -44,10 +49,11 @@ pub(super) struct BackupEncryptor {
     is_abandoned: Arc<AtomicBool>,
     /// The encrypted file. `None` for a stream.
     path: Option<PathBuf>,
+    /// The unencrypted copy, if the backup will be verified.
     clear: Option<(File, TempPath)>,
 }
 
-/// The thread's side.
+/// The state of the encryption thread.
 struct EncryptionWorker {
     recipients: Recipients,
     pieces: Receiver<ClearChunk>,
@@ -63,10 +69,11 @@ struct HashingFile {
     hash: Option<Sha256>,
 }
 
-/// Makes the private folder for the check, unless it would be inside the folder `target`.
+/// Creates the private directory in which the unencrypted copy is verified. Fails if `TMPDIR` or
+/// `SQLITE_TMPDIR` is inside the backup directory, where no plaintext may be written.
 pub(super) fn prepare_check(target: &Path) -> Result<(), Failure> {
     let of_sqlite = std::env::var_os("SQLITE_TMPDIR").map(PathBuf::from);
-    // A missing folder is reported when the backup begins.
+    // A missing directory is reported later, when the backup begins.
     let Ok(real) = fs::canonicalize(target) else { return Ok(()) };
     for (name, folder) in
         [("TMPDIR", Some(inspect::scratch_folder())), ("SQLITE_TMPDIR", of_sqlite)]
@@ -85,7 +92,8 @@ pub(super) fn prepare_check(target: &Path) -> Result<(), Failure> {
 }
 
 impl BackupEncryptor {
-    /// Encrypts into `output`, which is the file at `path` or else a stream. Also fills `clear`.
+    /// Starts the thread, which encrypts into `output`. `path` is the path of `output`, or `None`
+    /// for a stream. If `plain` is given, the unencrypted backup is also written to that file.
     pub(super) fn start(
         recipients: &Recipients,
         output: File,
@@ -124,7 +132,7 @@ impl BackupEncryptor {
         self.send(ClearChunk::InFile(bytes.len()))
     }
 
-    /// Declares the backup whole. Does not wait.
+    /// Tells the thread that the backup is complete, without waiting for it.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         self.send(ClearChunk::End)
     }
@@ -141,13 +149,13 @@ impl BackupEncryptor {
 
     fn send(&mut self, piece: ClearChunk) -> Result<(), Failure> {
         let is_sent = self.pieces.as_ref().is_some_and(|pieces| pieces.send(piece).is_ok());
-        // The thread ends early only with an error.
+        // The thread exits early only on an error, which `wait` returns.
         if is_sent { Ok(()) } else { self.wait().map(drop) }
     }
 }
 
 impl Drop for BackupEncryptor {
-    /// Waits, because a second attempt writes to the same file.
+    /// Waits for the thread to exit, because a retry of the download writes to the same file.
     fn drop(&mut self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
         self.wait().ok();

@@ -1,4 +1,9 @@
-//! Requests a backup, writes it to the temporary file and retries a broken transfer.
+//! Sends the HTTP request for a backup, and writes the response to the backup's temporary file.
+//!
+//! `BackupRequest` holds the context of one `backup` or `dump` command; sibling modules add the
+//! other steps to it. A broken transfer is retried once, after waiting for a leader if necessary. A
+//! failed delta (a transfer of only the changed pages) falls back to a full download, which does
+//! not count as a retry. Free disk space is checked before and during the download.
 
 use std::fmt::Display;
 use std::io::{Seek as _, Write as _};
@@ -36,8 +41,8 @@ pub(super) const ATTEMPTS: u32 = 2;
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSES: u32 = 15;
 
-/// Response timeouts. A node responds at once unless it must vacuum first, which takes a minute for
-/// a few gigabytes on a small machine.
+/// Response timeouts. A node responds immediately unless it must vacuum first, which takes a minute
+/// for a few gigabytes on a small machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const VACUUM_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -64,7 +69,7 @@ pub(super) struct BackupRequest<'a> {
     pub(super) options: &'a SharedBackupOptions,
     pub(super) spec: &'a BackupSpec,
     pub(super) recipients: Option<&'a Recipients>,
-    /// The old backup, while the request asks for a delta.
+    /// The old backup on which a delta is to be based. `None` requests the whole database.
     pub(super) base: Option<DeltaBase>,
 }
 
@@ -91,6 +96,8 @@ impl BackupRequest<'_> {
         Ok(())
     }
 
+    /// Sends the request once. If the ETag of an existing backup is given and the data has not
+    /// changed since, the response has status 304.
     pub(super) fn ask(&mut self, known: Option<&str>) -> Result<ServerResponse, Failure> {
         let headers: Vec<_> =
             known.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
@@ -140,7 +147,7 @@ impl BackupRequest<'_> {
         self.ask(known)
     }
 
-    /// Downloads into `part`. Returns `None` if the ETag `known` is still current.
+    /// Downloads the backup into `part`. Returns `None` if `known_etag` is still current.
     pub(super) fn download(
         &mut self,
         part: &mut PartFile,
@@ -173,7 +180,7 @@ impl BackupRequest<'_> {
         }
     }
 
-    /// Fails if the backup must not get the name `target`.
+    /// Fails if it would be unsafe to rename the backup to `target`.
     pub(super) fn check_target(&self, part: &PartFile, target: &Path) -> Result<(), Failure> {
         if self.recipients.is_none() && decrypt::is_encrypted(target) {
             return Err(Failure::usage(format!(
@@ -185,6 +192,8 @@ impl BackupRequest<'_> {
         part.check_target(target, self.spec, self.options.sidecar_place)
     }
 
+    /// Empties `part` and writes the response into it, through an encryptor if there are
+    /// recipients.
     fn fill(
         &self,
         part: &mut PartFile,
@@ -283,6 +292,7 @@ fn now() -> Timestamp {
 }
 
 /// Describes a lack of space. `bytes` is 0 if the size of the rest of the backup is unknown.
+/// `reserve` is the number of bytes that must stay free.
 fn no_space_message(destination: impl Display, free: u64, bytes: u64, kept: u64) -> String {
     let mut facts = vec![format!("{} free", DecimalBytes(free))];
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));

@@ -1,4 +1,9 @@
-//! Asks the leader for its lineage, when the answer with a backup does not tell enough.
+//! Fetches the leader's lineage when a backup response alone is not enough to compare two backups.
+//!
+//! A lineage has a random id for each Raft term with a write, and so shows whether one state of the
+//! database descends from another. It is needed in two cases: an old server sent none, or the new
+//! backup lacks writes of the old one. The latter may mean either that the source node is lagging
+//! or that the cluster has lost those writes.
 
 use std::io;
 use std::time::Duration;
@@ -9,11 +14,12 @@ use crate::db::delta;
 use crate::db::lineage::Lineage;
 use crate::db::verdict::{CopyVerdict, DataVersion};
 
-/// Enough for an election. A backup must also work without a leader.
+/// Long enough for an election. The wait is limited because a backup must work without a leader.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl BackupRequest<'_> {
-    /// Adds the lineage if it is missing. Release 0.5.0 neither sends nor forwards that header.
+    /// Adds the lineage to `new` if the response had none. Release 0.5.0 neither sends nor forwards
+    /// the lineage header.
     pub(super) fn complete(&mut self, new: &mut DataVersion) {
         if new.changed.index > 0
             && new.lineage.term_ranges.is_empty()
@@ -34,8 +40,11 @@ impl BackupRequest<'_> {
         }
     }
 
-    /// Reads only the head of the answer that a new mirror gets. Release 0.5.0 has that too, and
-    /// a new leader sends it only when it has applied all that it has inherited.
+    /// Returns the leader's lineage, or `None` if it cannot be obtained.
+    ///
+    /// Sends the request of a new, empty mirror (a local copy that the client keeps up to date) and
+    /// reads only the ETag of the response. Release 0.5.0 supports that route too, and a new leader
+    /// responds only after it has applied all entries from earlier terms.
     fn leader_lineage(&mut self) -> Option<Lineage> {
         let mut no_pages = || -> io::Result<OpenedBody> {
             Ok((Box::new(delta::checksums(io::empty(), 0)), Some(delta::checksums_bytes(0))))

@@ -1,26 +1,29 @@
-//! The `backup` and `dump` commands.
+//! The client's `backup` and `dump` commands, which download the database from a node.
 //!
-//! A backup is written beside its target, checked, and then renamed. The old backup stays intact
-//! until the new one is complete. The final report describes the file on disk.
+//! A failed backup must never destroy the previous one or look complete. A backup is therefore
+//! written to a temporary file next to the output path, verified, and only then renamed. Its
+//! sidecar (the file `FILE.json`) records its hash and its position in the cluster's history, so
+//! that later runs can tell whether it is safe to overwrite or prune. The final report describes
+//! the file as it is on disk. Start reading at `run`.
 //!
-//! | file        | purpose                                                 |
-//! |-------------|---------------------------------------------------------|
-//! | options     | command-line options and their conflicts                |
-//! | source      | the format and the source node                          |
-//! | download    | checks of length, digest and first bytes                |
-//! | delta       | builds the backup from an old one                       |
-//! | destination | the destination, its lock and the temporary file        |
-//! | encryptor   | encrypts the backup                                     |
-//! | preserve    | preserves files that must not be overwritten            |
-//! | leader      | tells a lagging node from a cluster that was set back   |
-//! | recovery    | the commands that get the rows of a kept file back      |
-//! | publish     | renames the backup into place; recovers after a kill    |
-//! | temp_names  | safe temporary names in shared folders                  |
-//! | run         | the steps of one backup                                 |
-//! | fetch       | the request and its retries                             |
-//! | report      | the sidecar and the summary                             |
-//! | pattern     | file name patterns                                      |
-//! | retention   | lists existing backups, and selects and prunes old ones |
+//! | file        | purpose                                                         |
+//! |-------------|-----------------------------------------------------------------|
+//! | options     | command-line options and their conflicts                        |
+//! | source      | the format and the source node                                  |
+//! | download    | checks of length, digest and first bytes                        |
+//! | delta       | builds the backup from an old backup and the changed pages      |
+//! | destination | the destination, its lock and the temporary file                |
+//! | encryptor   | encrypts the backup                                             |
+//! | preserve    | preserves files that must not be overwritten                    |
+//! | leader      | distinguishes a lagging node from a cluster that lost writes    |
+//! | recovery    | suggests commands that recover the rows of a preserved file     |
+//! | publish     | renames the backup into place; recovers after a crash           |
+//! | temp_names  | safe temporary names in shared directories                      |
+//! | run         | the steps of one backup                                         |
+//! | fetch       | the request and its retries                                     |
+//! | report      | the sidecar and the summary                                     |
+//! | pattern     | file name patterns                                              |
+//! | retention   | lists existing backups, and selects and prunes old ones         |
 
 mod delta;
 mod destination;

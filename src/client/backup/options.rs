@@ -1,4 +1,6 @@
-//! Defines and validates the options of `backup` and `dump`.
+//! Defines and validates the command-line options of `backup` and `dump`, and then calls `run`.
+//!
+//! `to_file` and its variants let other parts of the client take a backup with default options.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -143,8 +145,8 @@ pub(in crate::client) struct DumpCommand {
     options: SharedBackupOptions,
 }
 
-/// Backs up to `path` with the checks of `backup -o`, but prints no summary. With `sql_of`, dumps
-/// those tables as SQL, or all tables if the list is empty.
+/// Backs up to `path` with the checks of `backup -o`, but prints no summary. With `dump_tables`,
+/// dumps those tables as SQL, or all tables if the list is empty.
 pub(in crate::client) fn to_file(
     path: &Path,
     sql_of: Option<Vec<String>>,
@@ -156,12 +158,13 @@ pub(in crate::client) fn to_file(
     run_silently(path, &spec, SidecarPlace::Visible, session)
 }
 
-/// Like [`to_file`], but leaves only that file, as `sqlite3` does.
+/// Like [`to_file`], but creates no visible sidecar (the metadata file `FILE.json`), because
+/// `sqlite3` leaves only the backup itself.
 pub(in crate::client) fn to_lone_file(path: &Path, session: &mut Session) -> Result<(), Failure> {
     run_silently(path, &PLAIN, SidecarPlace::Hidden, session)
 }
 
-/// Like [`to_lone_file`], without free pages.
+/// Like [`to_lone_file`], but vacuums the backup so that it has no free pages.
 pub(in crate::client) fn vacuum_to_lone_file(
     path: &Path,
     session: &mut Session,
@@ -211,7 +214,7 @@ impl DumpCommand {
 }
 
 impl SharedBackupOptions {
-    /// Whether the backup is to come from a node in any role.
+    /// Whether `--from` selects a node that need not be the leader.
     pub(super) fn needs_no_leader(&self) -> bool {
         matches!(self.from, Some(SourceNode::Any | SourceNode::Node(..)))
     }
@@ -231,7 +234,8 @@ impl SharedBackupOptions {
         run::run(self, spec, &output, session)
     }
 
-    /// Reads the keys and tries them, so that a bad one fails before anything is written.
+    /// Reads the public keys and tests them, so that a bad key fails before anything is written.
+    /// Returns `None` if the backup is not to be encrypted.
     pub(super) fn recipients(&self) -> Result<Option<Recipients>, Failure> {
         if self.recipients.is_empty() {
             return Ok(None);
@@ -241,6 +245,7 @@ impl SharedBackupOptions {
         Ok(Some(recipients))
     }
 
+    /// Checks that the options are valid for a backup to standard output or a pipe.
     fn stream(&self, spec: &BackupSpec, output: BackupOutput) -> Result<BackupOutput, Failure> {
         let is_terminal = matches!(output, BackupOutput::Stdout) && io::stdout().is_terminal();
         let is_text =

@@ -1,13 +1,15 @@
-//! Formats and matches backup file names, which may contain time fields. Does no I/O.
+//! File name patterns with time fields, such as `app-%Y%m%d.db`. Does no I/O.
 //!
-//! Every field has a fixed width. Names of sidecars and temporary files are longer and never match.
+//! A pattern produces the name of a new backup, and recognises earlier backups for `--keep`. Every
+//! field has a fixed width, so all matching names have the same length. The names of sidecars
+//! (`FILE.json`) and temporary files are longer and therefore never match.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use jiff::Timestamp;
 
-/// A `%` field: letter, digits, minimum and maximum.
+/// A `%` field: its letter, number of digits, minimum value and maximum value.
 type TimeField = (u8, usize, u32, u32);
 
 const FIELDS: [TimeField; 6] = [
@@ -39,7 +41,7 @@ pub(super) struct FileNamePattern {
     parts: Vec<PatternPart>,
 }
 
-/// A `%` sequence that is no field.
+/// A `%` sequence that is not a known field.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadField {
     #[error("%{}", .0.escape_ascii())]

@@ -1,8 +1,11 @@
-//! Preserves a file under another name if a new backup or a mirror must not overwrite it.
+//! Keeps an existing file under another name when overwriting it could lose data.
 //!
-//! A run overwrites only ancestors of the new state, and files that hold no database. Any other
-//! file may be the last copy of some writes. Its new name is longer than any backup name, so later
-//! runs neither count nor remove it.
+//! Both `backup` and `mirror` replace a local file with a new state of the database. They overwrite
+//! the file only if it holds no database, or if it is an ancestor of the new state, meaning that
+//! the new state has all its writes. For a backup, the sidecar (the metadata file `FILE.json`)
+//! shows this. Any other file may be the last copy of some writes, so it gets a name such as
+//! `app.db.with-lost-writes-2024-05-01`. That name is longer than any backup name, so later runs
+//! neither count nor remove the file.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -29,19 +32,23 @@ const START_BYTES: u64 = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum PreserveReason {
     OtherCluster,
-    /// The cluster was set back to an earlier state.
+    /// The file has writes that the cluster lacks, because the cluster went back to an earlier
+    /// state.
     Ahead,
+    /// The file has been modified since it was written.
     Changed,
+    /// There is no evidence that the file is an ancestor of the new state.
     Unknown,
-    /// Its entry numbers fit, but its sidecar has no lineage that could prove more.
+    /// The file's entry numbers are consistent with an ancestor, but its sidecar has no lineage
+    /// (the random ids of the Raft terms) to confirm that.
     OlderSidecar,
 }
 
-/// The existing file at the target path.
+/// The file, if any, at the path that the new backup will get.
 pub(super) struct ExistingFile {
     path: PathBuf,
     found: Option<Metadata>,
-    /// `None` when it may be replaced.
+    /// `None` if the file may be replaced.
     reason: Option<PreserveReason>,
 }
 
@@ -55,7 +62,7 @@ pub(in crate::client) struct PreservedFile {
 }
 
 impl PreserveReason {
-    /// `None` if the copy may go.
+    /// Returns `None` if the old file may be overwritten.
     pub(in crate::client) fn of(verdict: CopyVerdict) -> Option<PreserveReason> {
         match verdict {
             CopyVerdict::Ancestor => None,
@@ -65,6 +72,7 @@ impl PreserveReason {
         }
     }
 
+    /// Returns the reason as a phrase that follows the file's name in a message.
     pub(super) fn sentence(self) -> &'static str {
         match self {
             PreserveReason::OtherCluster => "is a backup of another cluster",
@@ -101,7 +109,7 @@ impl ExistingFile {
         &self.path
     }
 
-    /// Its sidecar, if the file is sound and has writes that the new backup lacks.
+    /// Returns the file's sidecar if the file is intact and has writes that the new backup lacks.
     pub(super) fn if_ahead(&self) -> Option<Sidecar> {
         (self.reason == Some(PreserveReason::Ahead)).then(|| Sidecar::read(&self.path))?
     }
@@ -113,8 +121,8 @@ impl ExistingFile {
             != self.found.as_ref().map(inspect::InodeStamp::of)
     }
 
-    /// Hard-links the file to its new name if it must be kept, so that the target is never missing.
-    /// Falls back to a rename. On error nothing has changed.
+    /// Preserves the file if necessary, and otherwise returns `None`. Uses a hard link so that the
+    /// original path is never missing, and falls back to a rename. On error nothing has changed.
     pub(super) fn preserve(&self) -> io::Result<Option<PreservedFile>> {
         let (Some(reason), Some(found)) = (self.reason, &self.found) else { return Ok(None) };
         let preserved = PreservedFile::plan(&self.path, reason, found);
@@ -125,7 +133,7 @@ impl ExistingFile {
 }
 
 impl PreservedFile {
-    /// Chooses the new name. No file has it yet.
+    /// Chooses an unused name for the old file, without changing anything on disk.
     pub(in crate::client) fn plan(
         old: &Path,
         reason: PreserveReason,
@@ -137,7 +145,7 @@ impl PreservedFile {
         PreservedFile { old: old.to_owned(), path, reason, sidecars }
     }
 
-    /// Explains why the old file stays where it is.
+    /// Builds the error for an old file that must be kept but could not get its new name.
     pub(in crate::client) fn failure(&self, error: &io::Error, advice: &str) -> io::Error {
         let (why, path) = (self.reason.sentence(), self.path.display());
         let text = format!("it {why}, and cannot be kept as {path}: {error}; {advice}");
@@ -167,7 +175,7 @@ impl PreservedFile {
             return Err(io::Error::other(text));
         }
         link_or_rename(&self.old, &self.path)?;
-        // A sidecar stays with the file that it describes.
+        // Keep the sidecar with the file, unless it no longer describes the file.
         let (old, new) = &self.sidecars;
         if self.reason != PreserveReason::Changed && Sidecar::read_at(old).is_some() {
             link_or_rename(old, new).inspect_err(|_| self.undo())?;
@@ -175,7 +183,7 @@ impl PreservedFile {
         Ok(())
     }
 
-    /// Undoes `put` if the new backup could not replace the old one.
+    /// Reverses `link` if the new backup could not replace the old one.
     pub(super) fn undo(&self) {
         let (old, new) = &self.sidecars;
         for (old, new) in [(&self.old, &self.path), (old, new)] {
@@ -203,7 +211,7 @@ fn free_name(old: &Path, reason: PreserveReason, found: &Metadata) -> PathBuf {
     (1..).map(named).find(is_free).expect("no folder has so many files")
 }
 
-/// Why this file must be kept, if it must.
+/// Returns why the file at `path` must be kept, or `None` if the state `new` may overwrite it.
 fn reason(
     path: &Path,
     bytes: u64,
@@ -225,7 +233,8 @@ fn reason(
     }
 }
 
-/// Whether the file starts like a database, gzip, a dump or age. True if it is unreadable.
+/// Whether the file starts like a database, a gzip file, a dump or an age-encrypted file. Also true
+/// if it is unreadable.
 fn may_hold_database(path: &Path) -> bool {
     let Ok(start) = inspect::start_of(path, START_BYTES) else { return true };
     upload::may_be_file(&start) || is_dump(&start) || is_encrypted(&start)
@@ -253,7 +262,7 @@ fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Whether both are names of one file.
+/// Whether both paths refer to the same inode.
 fn is_same(one: &Path, other: &Path) -> bool {
     let identity = |path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
     identity(one).is_some_and(|one| identity(other) == Some(one))

@@ -1,19 +1,22 @@
-//! Renames a finished backup and its sidecar into place.
+//! Renames a finished backup and its sidecar (the metadata file `FILE.json`) into place.
 //!
-//! | step                              | a crash before it leaves                   |
+//! Two files cannot be replaced atomically, so the steps are ordered such that a crash never leaves
+//! a sidecar next to a file that it does not describe. The target is the final path of the backup.
+//!
+//! | step                              | a crash before this step leaves            |
 //! |-----------------------------------|--------------------------------------------|
 //! | sync the backup and new sidecar   | the old backup, leftovers for the next run |
 //! | link an old file that must stay   | the same                                   |
 //! | hide the old sidecar              | the old backup, maybe under both names     |
-//! | sync the folder                   | the same, without a sidecar                |
+//! | sync the directory                | the same, without a sidecar                |
 //! | rename the backup to the target   | the same                                   |
 //! | rename the new sidecar into place | the new backup, without a sidecar          |
 //! | remove the old sidecar            | the new backup, and a leftover             |
 //!
-//! A sidecar is never beside a file that it does not describe. The next run restores a missing one
-//! from its hidden name. If there is no old backup, the sidecar is renamed first,
-//! because a backup without one would never be pruned. A sidecar in an extended attribute is
-//! renamed with its backup, so the steps for the new sidecar do not apply to it.
+//! The next run recovers a missing sidecar from its hidden temporary name. If there is no old
+//! backup, the sidecar is renamed first, because a backup without a sidecar would never be pruned.
+//! A sidecar that is stored in an extended attribute moves with its backup, so the steps for the
+//! new sidecar do not apply to it.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -40,12 +43,14 @@ pub(super) const OLD_SIDECAR: &str = ".json.old";
 struct PublishPaths<'a> {
     part: &'a Path,
     target: &'a Path,
-    /// `None` if the new sidecar is an attribute of the backup.
+    /// The temporary path of the new sidecar. `None` if it is an extended attribute of the backup.
     new_sidecar: Option<&'a Path>,
+    /// The final path of the new sidecar.
     sidecar: &'a Path,
-    /// Where the old sidecar is. A command of the other kind has put it in the other place.
+    /// The current path of the old sidecar. It differs from `sidecar` if the old backup has a
+    /// hidden sidecar and the new one a visible sidecar, or vice versa.
     present_sidecar: &'a Path,
-    /// The hidden name of the old sidecar.
+    /// The temporary name of the old sidecar while the backup is being replaced.
     old_sidecar: &'a Path,
 }
 
@@ -113,7 +118,7 @@ impl PartFile {
     ) -> Result<Option<TempPath>, Failure> {
         let unfinished = |error| Failure::local("cannot finish the copy", &error);
         sidecar.record_modification_time(self.path());
-        // This comes first, because the new permissions may not allow it.
+        // Write the attribute first, because the new permissions may forbid writing it.
         let is_attribute = place == SidecarPlace::Hidden && sidecar.write_attribute(self.path());
         let given = self.give_access(old, destination.folder()).map_err(|error| {
             let what = format!("cannot set the permissions of {}", self.path().display());
@@ -136,8 +141,9 @@ impl PartFile {
         Ok(Some(description))
     }
 
-    /// Sets who may read the new backup, and returns its metadata. It follows the old file only if
-    /// the owner is the same, so that another user cannot choose who may read it.
+    /// Sets the permissions of the new backup, and returns its metadata. The old file's mode and
+    /// group are copied only if it has the same owner, so that another user cannot choose who may
+    /// read the backup.
     fn give_access(&self, old: Option<&fs::Metadata>, folder: &Path) -> io::Result<fs::Metadata> {
         // Some file systems assign all files to one user, so compare with our own file.
         let owner = self.file.metadata()?.uid();
@@ -149,7 +155,7 @@ impl PartFile {
     }
 }
 
-/// Gives a private file a mode and a group. If we may not use that group, no group gets access.
+/// Sets the mode and group of a private file. If the group cannot be set, no group gets access.
 fn set_access(file: &File, mode: u32, group: u32) -> io::Result<()> {
     let has_group = file.metadata()?.gid() == group || fchown(file, None, Some(group)).is_ok();
     let mode = mode & if has_group { 0o777 } else { 0o707 };
@@ -160,13 +166,14 @@ fn set_access(file: &File, mode: u32, group: u32) -> io::Result<()> {
 type PublishOutcome = (Option<PreservedFile>, io::Result<()>);
 
 impl PublishPaths<'_> {
+    /// Publishes a backup when no file exists at the target.
     fn place_first(&self) -> io::Result<PublishOutcome> {
         if self.present_sidecar != self.sidecar {
             fs::remove_file(self.present_sidecar)?;
         }
         match self.new_sidecar {
             Some(new) => fs::rename(new, self.sidecar)?,
-            // A hidden sidecar that is left from a removed backup would only be in the way.
+            // Remove any hidden sidecar file that remains from a deleted backup.
             None => drop(fs::remove_file(self.sidecar)),
         }
         fs::rename(self.part, self.target).inspect_err(|_| drop(fs::remove_file(self.sidecar)))?;
@@ -198,7 +205,8 @@ impl PublishPaths<'_> {
 }
 
 impl FileDestination {
-    /// Restores hidden sidecars and removes stale ones. The caller must exclude other runs.
+    /// Cleans up after an interrupted `publish`: moves a sidecar from its temporary name into place
+    /// if its backup has none, and otherwise removes it. The caller must exclude other runs.
     pub(super) fn recover_sidecars(&self, terminal: Terminal) {
         for kind in [NEW_SIDECAR, OLD_SIDECAR] {
             let names = self.temp_names(kind);

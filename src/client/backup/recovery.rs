@@ -1,4 +1,7 @@
-//! Names the commands that get the rows of a kept copy back into the cluster.
+//! Builds the advice that `backup` and `mirror` print when they keep an old file because it may
+//! have writes that the cluster lacks. The advice consists of commands that compare the file with
+//! the cluster or restore its rows, with options taken from its sidecar (the metadata file
+//! `FILE.json`).
 
 use std::path::Path;
 
@@ -6,12 +9,13 @@ use crate::client::connection::ConnectionSettings;
 use crate::client::sidecar::Sidecar;
 use crate::util::advice::{Advice, absolute, advice};
 
-/// The sentences about a copy that the cluster may need. It may have no sidecar.
+/// Returns advice on comparing the file `copy` with the live database. It needs no sidecar.
 pub(super) fn how_to_compare(copy: &Path, settings: &ConnectionSettings) -> String {
     format!("`{}` shows how it differs", KeptCopy::at(copy, settings).diff())
 }
 
-/// Like [`how_to_compare`], for a mirror or a sound backup with writes that the cluster lacks.
+/// Like [`how_to_compare`], but also explains how to restore the file. For a mirror or an intact
+/// backup with writes that the cluster lacks.
 pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> String {
     let kept = KeptCopy::at(copy, settings);
     let entry = kept.sidecar.as_ref().map(|sidecar| sidecar.data_version().changed.index);
@@ -41,7 +45,8 @@ impl<'a> KeptCopy<'a> {
         self.with_keys(advice!("quorlite diff live {}", self.path))
     }
 
-    /// A dump cannot simply be run, because its tables exist.
+    /// Returns the command that restores the file. A dump cannot simply be executed, because its
+    /// tables already exist, so it is restored by table or through `diff --sql`.
     fn restore(&self) -> String {
         let restore = self.with_keys(advice!("quorlite restore {}", self.path));
         let Some(dump) = self.sidecar.as_ref().filter(|sidecar| sidecar.is_dump()) else {
@@ -55,6 +60,7 @@ impl<'a> KeptCopy<'a> {
         restore.and(tables.iter().map(|table| advice!("--table={}", table))).to_string()
     }
 
+    /// Adds the connection options to `command`, and `--identity` if the file is encrypted.
     fn with_keys(&self, command: Advice) -> Advice {
         let is_encrypted = self.sidecar.as_ref().is_some_and(|it| !it.recipients().is_empty());
         let command = self.settings.aim(command);

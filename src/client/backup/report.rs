@@ -1,4 +1,5 @@
-//! Builds a backup's sidecar, summary line and JSON report.
+//! Describes a finished backup in three forms: its sidecar (the metadata file `FILE.json`), the
+//! summary line for the user, and the `--json` report.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -20,15 +21,16 @@ use crate::duration::Span;
 use crate::encrypt::Recipients;
 use crate::util::hex;
 
-/// A finished backup.
+/// A backup that has been downloaded completely.
 pub(super) struct FinishedBackup {
     pub(super) target: PathBuf,
     pub(super) head: BackupHeaders,
     pub(super) downloaded: Downloaded,
+    /// Orders the backups of one file name pattern, independently of the clock.
     pub(super) sequence: u64,
-    /// Time from the start of the command until publishing.
+    /// Time from the start of the command until the backup was ready to be renamed into place.
     pub(super) took: Duration,
-    /// How the indexes of the backup are broken, if any are.
+    /// A description of the damage, if the backup has corrupt indexes.
     pub(super) index_damage: Option<String>,
 }
 
@@ -44,7 +46,9 @@ impl FinishedBackup {
 impl BackupRequest<'_> {
     pub(super) fn describe(&self, done: &FinishedBackup) -> Sidecar {
         let FinishedBackup { target, head, downloaded, sequence, took, index_damage } = done;
-        // The names are part of the secret. The advice for a dump depends on whether it has all.
+        // The sidecar is not encrypted, so it must not reveal the table names of an encrypted
+        // backup. An empty list (all tables) is recorded, because the advice on restoring a dump
+        // depends on it.
         let is_whole_dump =
             self.spec.format == BackupFileFormat::Sql && self.spec.tables.is_empty();
         let shows_tables = self.recipients.is_none() || is_whole_dump;
@@ -72,7 +76,7 @@ impl BackupRequest<'_> {
         })
     }
 
-    /// Prints the JSON report if `--json` was given.
+    /// Prints the JSON report if `--json` was given: the sidecar's fields plus those in `extra`.
     pub(super) fn print(
         &self,
         path: &Path,
@@ -87,6 +91,7 @@ impl BackupRequest<'_> {
         Ok(output.flush()?)
     }
 
+    /// Prints the summary line.
     pub(super) fn report(&self, done: &FinishedBackup, sidecar: &Sidecar, pruning: &PrunedFiles) {
         let index = sidecar.facts.raft_index.map(|index| format!("raft index {index}, "));
         let delta = done

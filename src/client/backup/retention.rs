@@ -1,10 +1,13 @@
-//! Lists the backups in a folder, and removes those beyond `--keep`.
+//! Lists the backups in a directory, and implements `backup --keep N` by removing the oldest.
 //!
-//! Only regular files that match the pattern and have a sidecar count. A file is removed only if it
-//! still matches its sidecar, and is an ancestor of a backup that stays. So the last backup from
-//! before the cluster was set back stays. The newest verified backup is always kept.
+//! Only regular files that match the file name pattern and have a sidecar (the metadata file
+//! `FILE.json`) count as backups. They are ordered by the sequence numbers in their sidecars, so
+//! clock changes do not matter.
 //!
-//! Backups are ordered by the sequence numbers in their sidecars, so clock changes do not matter.
+//! A file is removed only if it still matches its sidecar and is an ancestor of a backup that
+//! stays, meaning that the other backup has all its writes. If the cluster has gone back to an
+//! earlier state, the last backup with the lost writes is therefore kept. The newest verified
+//! backup is always kept.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -21,11 +24,11 @@ use crate::os::fs;
 use crate::storage::copies;
 use crate::util::sort;
 
-/// The files that match the pattern.
+/// The backups in a directory that match the destination's pattern.
 pub(super) struct BackupFolder<'a> {
     destination: &'a FileDestination,
     backups: Vec<BackupInFolder>,
-    /// Sidecars whose backups have gone.
+    /// Sidecars whose backups no longer exist.
     orphans: Vec<PathBuf>,
 }
 
@@ -41,9 +44,9 @@ struct BackupInFolder {
 #[derive(Default)]
 pub(super) struct PrunedFiles {
     pub(super) removed: Vec<PathBuf>,
-    /// Those beyond `--keep` that are no ancestor of another.
+    /// Backups beyond `--keep` that were kept because no other backup has all their writes.
     pub(super) spared: Vec<PathBuf>,
-    /// How many stay because they are not this cluster's.
+    /// The number of backups that were kept because they belong to another cluster.
     pub(super) others: usize,
 }
 
@@ -55,13 +58,16 @@ impl PrunedFiles {
 }
 
 impl BackupInFolder {
-    /// Whether another sound one of `all` has all its writes. That of `new` was just checked.
+    /// Whether another intact backup in `all` has all writes of this one. A backup of the state
+    /// `new` has just been checked, so it is not hashed again.
     fn is_covered(&self, new: &DataVersion, all: &[&Self], terminal: Terminal) -> bool {
         let is_lost = |backup: &Self| new.verdict_on(&backup.version) == CopyVerdict::Ahead;
         let mut descendants = all.iter().filter(|other| {
             other.path != self.path
                 && other.version.verdict_on(&self.version) == CopyVerdict::Ancestor
-                // Two sidecars without lineages do not show that their timelines differ.
+                // Writes that the cluster has lost are covered only by a backup that also has lost
+                // writes, because two sidecars without lineages (random ids of the Raft terms)
+                // cannot show that the backups have diverged.
                 && (!is_lost(self) || is_lost(other))
         });
         descendants.clone().any(|other| other.version == *new)
@@ -76,7 +82,7 @@ impl BackupInFolder {
 }
 
 impl<'a> BackupFolder<'a> {
-    /// Lists the folder.
+    /// Lists the destination's directory.
     pub(super) fn read(destination: &'a FileDestination) -> Result<BackupFolder<'a>, Failure> {
         let mut found = BackupFolder { destination, backups: Vec::new(), orphans: Vec::new() };
         let take = |entry: io::Result<fs::DirEntry>| found.take(&entry?.file_name());
@@ -121,7 +127,8 @@ impl<'a> BackupFolder<'a> {
         self.backups.iter().max_by_key(|backup| (backup.sidecar.facts.sequence, backup.modified))
     }
 
-    /// Returns the newest backup if it is intact and, with `verify`, was verified.
+    /// Returns the path and sidecar of the newest backup if it is intact. With `verify`, it must
+    /// have been verified and must match its hash; otherwise only its size is checked.
     pub(super) fn newest_whole(
         &self,
         verify: bool,
@@ -136,8 +143,8 @@ impl<'a> BackupFolder<'a> {
         is_whole.then(|| (newest.path.clone(), newest.sidecar.clone()))
     }
 
-    /// Removes this cluster's backups beyond the newest `keep` and records them in `pruning`.
-    /// `new` is the state of the newest.
+    /// Removes this cluster's backups beyond the newest `keep`, and records the outcome in
+    /// `pruning`. `new` identifies the data of the newest backup.
     pub(super) fn prune(
         self,
         keep: usize,
@@ -165,14 +172,14 @@ impl<'a> BackupFolder<'a> {
                 .map_err(|error| Failure::local("cannot remove an old backup", &error))
         };
         for backup in old {
-            // Another run may have put a new one there.
+            // Another run may have replaced the file with a new backup in the meantime.
             if Sidecar::read(&backup.path).as_ref() != Some(&backup.sidecar) {
                 continue;
             }
             // Remove the sidecar last: a backup without one would never be pruned.
             let described = sidecar::path_of(&backup.path);
             remove(&backup.path)?;
-            // A sidecar in an attribute has gone with its backup.
+            // A sidecar in an extended attribute was removed together with its backup.
             if Sidecar::read_at(&described).is_some() {
                 remove(&described)?;
             }

@@ -1,4 +1,15 @@
-//! One backup, from the request to its report.
+//! Runs one `backup` or `dump` command, after `options` has validated its arguments.
+//!
+//! A backup to standard output or a pipe is streamed as it arrives, and its contents are not
+//! verified. A backup to a file goes through these steps, in `write_to_file`:
+//!
+//! 1. Create and lock a temporary file, and clean up after an interrupted run.
+//! 2. Download the backup, unless `--if-changed` finds that the newest backup is current.
+//! 3. Verify the download, and decide whether the file at the target (the final path) may be
+//!    overwritten.
+//! 4. Under the directory lock, rename the backup and its sidecar (the metadata file `FILE.json`)
+//!    into place.
+//! 5. Prune old backups and print the report.
 
 use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
@@ -133,7 +144,7 @@ impl BackupRequest<'_> {
         let (mut old, index_damage) = self.examine(&part, destination, &target, &head.version)?;
         if let Some(mut encryptor) = part.encryptor.take() {
             downloaded = encryptor.wait()?;
-            // The clear copy may be on the same disk.
+            // Delete the unencrypted copy before checking free space, since it may be on this disk.
             drop(encryptor);
             self.check_disk_space(destination, 0)?;
         }
@@ -198,7 +209,8 @@ impl BackupRequest<'_> {
             .map_err(|failure| failure_after_backup("written", &done.target, &failure))
     }
 
-    /// The existing backup that `--if-changed` keeps if the database has not changed since.
+    /// Returns the path and sidecar of the backup that `--if-changed` keeps if the database has not
+    /// changed since it was taken.
     fn reusable_backup(
         &self,
         destination: &FileDestination,
@@ -212,7 +224,9 @@ impl BackupRequest<'_> {
         Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
     }
 
-    /// Lets the old file serve in place of the backup of a lagging node, if it has the same form.
+    /// Handles a lagging node, whose backup is older than the existing file. The existing file
+    /// counts as the result if it has the requested form (format and options); otherwise this
+    /// fails.
     fn accept_newer(&self, done: &FinishedBackup, has_same_form: bool) -> Result<(), Failure> {
         let (node, target) = (&done.head.node, done.target.display());
         let text =
@@ -228,7 +242,8 @@ impl BackupRequest<'_> {
         Ok(())
     }
 
-    /// With a pattern, the last backup keeps its name. Only the next run warns of it.
+    /// Warns if the previous backup has writes that the cluster has lost. With a file name pattern,
+    /// that backup is not overwritten and keeps its name, so only the run that follows it warns.
     fn warn_if_set_back(&mut self, earlier: &BackupFolder<'_>, done: &FinishedBackup) {
         let Some(last) = earlier.newest_path().filter(|last| *last != done.target) else { return };
         let Some(old) = Sidecar::read(&last).map(|it| it.data_version()) else { return };
@@ -251,6 +266,7 @@ impl BackupRequest<'_> {
         }
     }
 
+    /// Prunes and reports when the existing backup at `path` is kept instead of a new one.
     fn unchanged(
         &self,
         destination: &FileDestination,
@@ -270,7 +286,8 @@ impl BackupRequest<'_> {
         if self.options.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
     }
 
-    /// Verifies the new file and looks at the old one. Also returns what `verify` does.
+    /// Verifies the new file, and examines the existing file at `target`. The second result is the
+    /// index damage that `verify` reports.
     fn examine(
         &self,
         part: &PartFile,
@@ -284,7 +301,8 @@ impl BackupRequest<'_> {
             return verify()
                 .map(|damage| (ExistingFile::examine(target, new, self.terminal), damage));
         }
-        // After a delta, these steps and the sync take most of the time. So they run side by side.
+        // After a delta (a download of only the changed pages), these steps and the sync take most
+        // of the time, so they run concurrently.
         let failed = |error| Failure::local("cannot finish the copy", &error);
         let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
         let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
@@ -296,8 +314,8 @@ impl BackupRequest<'_> {
         Ok((looking.join().expect("a look at a file has no errors"), damage))
     }
 
-    /// Checks a database, or runs every statement of a dump. Returns how indexes are broken, if any
-    /// are. Such a backup is worth keeping, because it has all rows.
+    /// Checks a database, or runs every statement of a dump. Returns a description of the damage if
+    /// indexes are corrupt. Such a backup is still worth keeping, because it has all rows.
     fn verify(
         &self,
         part: &PartFile,
@@ -344,7 +362,7 @@ impl BackupRequest<'_> {
         }
     }
 
-    /// Checks the clear copy of an encrypted backup, outside the destination folder.
+    /// Verifies the unencrypted copy of an encrypted backup, outside the destination directory.
     fn check_privately(
         &self,
         clear: &Path,
@@ -364,7 +382,8 @@ impl BackupRequest<'_> {
         )
     }
 
-    /// Applies `--keep` to this cluster's backups. Some may be removed even if it fails.
+    /// Applies `--keep` to this cluster's backups. Returns the list of files even on failure,
+    /// because some may already have been removed.
     fn prune(
         &self,
         destination: &FileDestination,

@@ -1,4 +1,7 @@
-//! The format of a backup, and the node that takes it.
+//! Describes what kind of backup is requested (`BackupSpec`) and from which node (`SourceNode`).
+//!
+//! The specification is used both to build the HTTP request and to check that the first and last
+//! bytes of the response fit the requested format.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -35,11 +38,11 @@ const TEXT_ENCODING: &[u8] = b"PRAGMA encoding=";
 /// The node that takes a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SourceNode {
-    /// The leader itself, by a redirect.
+    /// The leader, which the client reaches directly by following a redirect.
     Leader,
-    /// The current node, in any role.
+    /// The node that the client is connected to, whether or not it is the leader.
     Any,
-    /// A named node, in any role: optional scheme and `host:port`.
+    /// A specific node, whether or not it is the leader: an optional scheme and `host:port`.
     Node(Option<Scheme>, String),
 }
 
@@ -66,7 +69,7 @@ impl FromStr for SourceNode {
 }
 
 impl SourceNode {
-    /// Returns a client for a named node, or `None` to use the session's client.
+    /// Returns a client for a specific node, or `None` if the session's client should be used.
     pub(super) fn client(&self, settings: &ConnectionSettings) -> Result<Option<Client>, Failure> {
         let SourceNode::Node(scheme, node) = self else { return Ok(None) };
         let scheme = scheme.unwrap_or(settings.scheme);
@@ -118,7 +121,7 @@ impl BackupSpec {
         with_query("db/backup", &words)
     }
 
-    /// Names the expected file type, for error messages.
+    /// Returns a description of the expected file type, for error messages.
     pub(super) fn noun(&self) -> &'static str {
         if self.compress {
             return "a gzip file";
@@ -142,7 +145,7 @@ impl BackupSpec {
         }
     }
 
-    /// Whether a whole backup of this kind may end with these bytes.
+    /// Whether a complete backup of this format may end with these bytes.
     pub(super) fn may_end_with(&self, end: &[u8]) -> bool {
         let is_text = !self.compress && self.format == BackupFileFormat::Sql;
         !is_text || end.trim_ascii_end().ends_with(TEXT_END)
@@ -155,7 +158,7 @@ impl BackupSpec {
     }
 }
 
-/// Whether this is the beginning of SQL text that a server has written.
+/// Whether `start` is the beginning of a dump that a server has written.
 pub(super) fn is_dump(start: &[u8]) -> bool {
     let mut lines = start.splitn(2, |byte| *byte == b'\n');
     let first = lines.next().filter(|line| line.starts_with(TEXT_ENCODING));

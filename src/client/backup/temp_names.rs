@@ -1,8 +1,8 @@
-//! Creates temporary files safely in folders that other users can write to.
+//! Creates a backup's temporary files safely in directories that other users can write to.
 //!
-//! An existing file with the wanted name is removed only if this user owns it. Otherwise a random
-//! name is used. Files are created exclusively, so no other user has them open and no symlink is
-//! followed.
+//! A predictable name is preferred, so that the next run can clean up after a crash. An existing
+//! file with that name is removed only if this user owns it; otherwise a random name is used. Files
+//! are created exclusively, so no other user has them open and no symlink is followed.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -15,13 +15,13 @@ use rustix::process::geteuid;
 use crate::client::interrupt::TempPath;
 use crate::os::fs::{self, File, Metadata, OpenOptions};
 
-/// Permissions of a backup unless it replaces one: databases are private.
+/// Default permissions of a backup that replaces no other file. Databases are private.
 pub(super) const MODE: u32 = 0o600;
 
 /// Maximum number of symlinks to follow, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-/// The two possible names of a temporary file or folder.
+/// The two possible names of a temporary file or directory.
 pub(super) struct TempNames {
     /// The predictable name, which the next run cleans up.
     pub(super) plain: PathBuf,
@@ -37,7 +37,7 @@ impl TempNames {
         })
     }
 
-    /// Creates a private folder.
+    /// Creates a private directory.
     pub(super) fn make_folder(&self) -> io::Result<TempPath> {
         self.clear();
         self.make(|path| fs::DirBuilder::new().mode(0o700).create(path)).map(|(made, ())| made)
@@ -106,7 +106,7 @@ pub(super) fn lock_new(file: &File, path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Whether the file still has this name.
+/// Whether `path` still refers to the open file.
 fn is_named(file: &File, path: &Path) -> bool {
     let identity = |found: Metadata| (found.dev(), found.ino());
     let ours = file.metadata().map(identity).ok();
@@ -126,7 +126,7 @@ pub(super) fn foreign_symlink_in(path: &Path) -> io::Result<Option<PathBuf>> {
     let (mut at, mut links) = (PathBuf::new(), 0);
     while let Some(part) = left.pop() {
         if part == Path::new("..") {
-            // `at` contains no unresolved symlinks.
+            // `resolved` contains no symlinks, so `..` can simply be appended.
             at.push(part);
             continue;
         }

@@ -13,13 +13,13 @@ use crate::util::streams;
 /// Applies to each address of a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Headers one reply may have; servers of this API send a dozen.
+/// The maximum number of headers in a reply. Servers of this API send about a dozen.
 const HEADERS_MAX: usize = 64;
 
 /// Size limit of a buffered reply. Bulk results are far smaller.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// A larger size of a chunk is taken for noise.
+/// A larger chunk size is rejected as malformed.
 const CHUNK_BYTES_MAX: u64 = (1 << 60) - 1;
 
 const UNFRAMED: BenchHttpError = BenchHttpError::Malformed("the reply's chunks are not framed");
@@ -64,18 +64,18 @@ enum BodyFraming {
     Chunks,
 }
 
-/// A part of a reply and its length, or `None` if it is incomplete.
+/// A parsed part of a reply and its length in bytes, or `None` if more input is needed.
 type ParseResult<T> = Result<Option<(T, usize)>, BenchHttpError>;
 
-/// Takes the next piece of a body.
+/// A callback that receives each piece of a body.
 type BodySink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), BenchHttpError>;
 
-/// The bytes of a request.
+/// Serialises a whole request.
 pub(super) fn request(url: &BenchUrl, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
     [&head(url, method, target, body.len() as u64), body].concat()
 }
 
-/// The bytes of a request up to its body of `length` bytes.
+/// Serialises the head of a request whose body has `length` bytes.
 pub(super) fn head(url: &BenchUrl, method: &str, target: &str, length: u64) -> Vec<u8> {
     let mut text = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n", url.authority);
     if let Some(authorization) = &url.authorization {
@@ -105,7 +105,8 @@ impl BenchConnection {
         Ok(BenchConnection { stream, buffer: vec![0; buffer_bytes], start: 0, end: 0 })
     }
 
-    /// Sends a request and receives the whole reply, whose body replaces what is in `body`.
+    /// Sends a request and receives the whole reply. The reply's body replaces the contents of
+    /// `body`.
     pub(super) fn exchange(
         &mut self,
         request: &[u8],
@@ -124,7 +125,7 @@ impl BenchConnection {
         Ok(head)
     }
 
-    /// Receives a reply up to its body; interim replies are skipped.
+    /// Receives the head of a reply, skipping interim (1xx) replies.
     pub(super) fn receive_head(&mut self) -> Result<ReplyHead, BenchHttpError> {
         loop {
             let head = self.receive(parse_head)?;
@@ -134,7 +135,7 @@ impl BenchConnection {
         }
     }
 
-    /// Receives until `parse` has enough.
+    /// Reads from the socket until `parse` succeeds, and consumes the parsed bytes.
     fn receive<T>(&mut self, parse: fn(&[u8]) -> ParseResult<T>) -> Result<T, BenchHttpError> {
         loop {
             if let Some((part, length)) = parse(&self.buffer[self.start..self.end])? {
@@ -148,7 +149,7 @@ impl BenchConnection {
         }
     }
 
-    /// Receives the body that belongs to `head`, giving each piece to `take`.
+    /// Receives the body that belongs to `head`, passing each piece to `sink`.
     pub(super) fn receive_body(
         &mut self,
         head: &ReplyHead,
@@ -177,6 +178,7 @@ impl BenchConnection {
         Ok(())
     }
 
+    /// Passes the next `left` bytes of the body to `sink`.
     fn pass_on(&mut self, mut left: u64, take: BodySink<'_>) -> Result<(), BenchHttpError> {
         while left > 0 {
             if self.start == self.end {
@@ -190,7 +192,7 @@ impl BenchConnection {
         Ok(())
     }
 
-    /// Moves what is not yet parsed to the front, and reads once.
+    /// Moves the unparsed bytes to the front of the buffer, and reads once.
     fn fill(&mut self) -> Result<(), BenchHttpError> {
         self.buffer.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
@@ -238,7 +240,7 @@ fn parse_length(value: &[u8]) -> Result<u64, BenchHttpError> {
 fn parse_chunk_size(bytes: &[u8]) -> ParseResult<u64> {
     let parsed = httparse::parse_chunk_size(bytes).or(Err(UNFRAMED))?;
     let httparse::Status::Complete((length, size)) = parsed else { return Ok(None) };
-    // httparse takes a line without digits for the size 0.
+    // httparse would parse a line without digits as the size 0.
     let is_size = bytes[0].is_ascii_hexdigit() && size <= CHUNK_BYTES_MAX;
     if is_size { Ok(Some((size, length))) } else { Err(UNFRAMED) }
 }
@@ -262,7 +264,8 @@ mod tests {
 
     use super::*;
 
-    /// Receives `reply`, sent in pieces of `step` bytes on a real connection that then ends.
+    /// Receives `reply` over a real connection, which sends it in pieces of `step` bytes and then
+    /// closes.
     fn receive(reply: &[u8], step: usize) -> Result<(ReplyHead, Vec<u8>), BenchHttpError> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

@@ -1,20 +1,21 @@
-//! `quorlite bench URL` measures any server with the rqlite API.
+//! `quorlite bench URL` measures the speed of any server with the rqlite API.
 //!
-//! Each result is the median of several rounds after a warm-up. The clients do minimal work,
-//! because they often share the machine with the server.
+//! The command creates its own tables, runs each selected workload at each number of clients, and
+//! drops the tables again. Each result is the median of several rounds after a warm-up. The clients
+//! do minimal work, because they often share the machine with the server.
 //!
-//! | file      | purpose                             |
-//! |-----------|-------------------------------------|
-//! | workload  | the workloads and their requests    |
-//! | hrana     | the requests of Hrana               |
-//! | shop      | an application's data and requests  |
-//! | server    | creates, fills and drops the tables |
-//! | rounds    | requests per second and latencies   |
-//! | transfers | backups and loads                   |
-//! | sample    | histograms, percentiles, medians    |
-//! | report    | table and JSON output               |
-//! | http      | a minimal HTTP client               |
-//! | url       | the server's address                |
+//! | file      | purpose                                       |
+//! |-----------|-----------------------------------------------|
+//! | workload  | the workloads and their requests              |
+//! | hrana     | requests in Hrana, the protocol of libSQL     |
+//! | shop      | the data and requests of a sample application |
+//! | server    | creates, fills and drops the tables           |
+//! | rounds    | measures requests per second and latencies    |
+//! | transfers | measures backups and loads                    |
+//! | sample    | histograms, percentiles, medians              |
+//! | report    | table and JSON output                         |
+//! | http      | a minimal HTTP client                         |
+//! | url       | the server's address                          |
 
 mod hrana;
 mod http;
@@ -130,7 +131,7 @@ impl BenchCommand {
         }
         let mut lines = Vec::new();
         let is_shown = !session.terminal.is_quiet && io::stderr().is_terminal();
-        // Replaces the progress line, as best it can. An empty text removes it.
+        // Replaces the progress line, ignoring write errors. An empty text clears the line.
         let show = |text: &str| {
             if is_shown {
                 write!(io::stderr(), "\r\x1b[K{text}").ok();
@@ -199,7 +200,8 @@ fn clean_up(server: &BenchServer, workloads: &[&Workload]) -> Result<(), Failure
     table.and(shop)
 }
 
-/// Measures one line. Its `number` keeps it from asking for the rows that earlier ones have cached.
+/// Measures one line of the report. The line's `number` varies the shop's requests, so that they do
+/// not read the same rows that earlier lines have brought into the cache.
 fn measure(
     server: &BenchServer,
     settings: &BenchCommand,

@@ -9,7 +9,7 @@ use super::workload::LOAD;
 use super::{rounds, transfers};
 use crate::client::failure::{Failure, Status};
 
-/// One line of the tables.
+/// One result of the benchmark, printed as one line of a table.
 pub(super) enum ReportLine {
     /// One workload at one client count.
     Requests {
@@ -41,7 +41,7 @@ impl ReportLine {
         }
     }
 
-    /// Returns the exit status if no request succeeded.
+    /// Returns the exit status if no request succeeded, and otherwise `None`.
     pub(super) fn failed(&self) -> Option<Status> {
         let (is_failed, is_load) = match self {
             ReportLine::Requests { figures, .. } => (figures.total.latencies.count() == 0, false),
@@ -139,8 +139,9 @@ fn tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-/// Writes rows under their headings, two blanks apart. The first column is flush left, all
-/// others, which hold numbers, are flush right. Every row has as many cells as `headings`.
+/// Writes rows under their headings, with two spaces between columns. The first column is
+/// left-aligned, and the others, which hold numbers, are right-aligned. Every row must have as many
+/// cells as `headings`.
 fn write_columns(
     output: &mut dyn Write,
     headings: &[&str],

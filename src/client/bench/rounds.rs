@@ -1,7 +1,9 @@
-//! Measures requests per second. Each client has its own thread and keep-alive connection.
+//! Measures the throughput and latency of one benchmark workload.
 //!
-//! Clients run without pause through the warm-up and all rounds. A shared counter holds the current
-//! round. A request costs one write and one read.
+//! Each client has its own thread and keep-alive connection, and a request costs it one write and
+//! one read. Clients run without pause through the warm-up and all rounds, and record each result
+//! under the round that a shared counter holds: 0 is the warm-up, 1 to `ROUNDS` are measured, and
+//! `ROUNDS + 1` stops the clients.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,13 +20,13 @@ use crate::client::failure::Failure;
 /// Rounds per result line, which shows their median.
 pub(super) const ROUNDS: usize = 5;
 
-/// A request that takes longer is an error; a write may well wait for a leader for seconds.
+/// A slower request counts as an error. Generous, because a write may wait seconds for a leader.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bytes received at a time; replies of most workloads fit into one.
+/// The size of the receive buffer. The replies of most workloads fit into it.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Pause after a connection that failed, so that a dead server is not hammered at.
+/// The pause after a failed connection, so that a dead server is not flooded with attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Small, because there may be thousands of client threads.
@@ -37,7 +39,7 @@ const SINGLE_RESULT_BYTES: usize = 256;
 pub(super) enum RequestSource<'a> {
     /// Sent in rotation.
     Prebuilt(&'a [Vec<u8>]),
-    /// Made from the client's number and the count of its requests so far.
+    /// Generated from the client's number and the count of its requests so far.
     Made(&'a (dyn Fn(usize, usize) -> Vec<u8> + Sync)),
 }
 
@@ -89,7 +91,8 @@ pub(super) fn measure(plan: &RoundPlan<'_>) -> Result<RequestStats, Failure> {
         .map_err(|why| Failure::refused(format!("cannot start {} clients: {why}", plan.clients)))
 }
 
-/// Sleeps through warm-up and rounds and returns how long each round really was.
+/// Sleeps through the warm-up and the rounds, advancing `round`. Returns each round's actual
+/// length.
 fn keep_time(time: Duration, round: &AtomicUsize) -> Vec<Duration> {
     let length = time / u32::try_from(ROUNDS).expect("there are few rounds");
     thread::sleep(length);
@@ -168,7 +171,8 @@ impl BenchClient<'_> {
         Ok(head.status)
     }
 
-    /// Sends the requests of a transaction, and returns the status of the last that was sent.
+    /// Sends the requests of a transaction, one per line of `lines`. Returns the HTTP status of the
+    /// last request that was sent.
     fn transact(&mut self, all: &[u8]) -> Result<u16, BenchHttpError> {
         let (url, mut baton) = (&self.plan.server.url, b"null".to_vec());
         for requests in all.split(|byte| *byte == b'\n') {

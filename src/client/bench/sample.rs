@@ -1,6 +1,7 @@
-//! Latency histograms, error counts and statistics.
+//! Latency histograms, error counts and medians for the benchmark.
 //!
-//! Buckets are 1.6 % wide, so recording is one addition and memory use is constant.
+//! Histogram buckets are logarithmic and about 1.6 % wide, so recording a latency is one addition
+//! and memory use is constant.
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ impl Histogram {
         self.counts.iter().copied().map(u64::from).sum()
     }
 
-    /// The latency, in microseconds, that `percent` of all do not exceed; 0 when there is none.
+    /// Returns the given percentile in microseconds, or 0 if the histogram is empty.
     pub(super) fn percentile(&self, percent: u64) -> f64 {
         let rank = (self.count() * percent).div_ceil(100);
         let mut seen = 0;
@@ -87,14 +88,15 @@ impl ErrorCounts {
 }
 
 impl RoundSample {
-    /// Adds what another client saw in the same round.
+    /// Adds another client's measurements of the same round.
     pub(super) fn add(&mut self, other: &RoundSample) {
         self.latencies.add(&other.latencies);
         self.errors.add(&other.errors);
     }
 }
 
-/// Values below `PER_OCTAVE` have a bucket each; each further power of two is cut into as many.
+/// Returns the bucket index of a latency. Each value below `PER_OCTAVE` has its own bucket, and
+/// each further power of two is divided into `PER_OCTAVE` buckets.
 fn bucket(nanoseconds: u64) -> usize {
     let value = nanoseconds.min(NANOSECONDS_MAX);
     let shift = value.max(1).ilog2().saturating_sub(PRECISION_BITS);
@@ -102,7 +104,7 @@ fn bucket(nanoseconds: u64) -> usize {
     base + usize::try_from(value >> shift).unwrap_or(0)
 }
 
-/// The middle of a bucket, in nanoseconds; the exact value where buckets are one wide.
+/// Returns the midpoint of a bucket in nanoseconds, which is exact for a bucket of width 1.
 fn middle(bucket: usize) -> f64 {
     let shift = (bucket / PER_OCTAVE).saturating_sub(1);
     let low = ((bucket - shift * PER_OCTAVE) as u64) << shift;

@@ -11,16 +11,17 @@ use super::url::BenchUrl;
 use super::workload::{CREATE, DROP, Dataset, ROWS};
 use crate::client::failure::{Failure, Status};
 
-/// Time one statement that prepares the table may take; dropping a large one is slow.
+/// The timeout of a statement that prepares a table. Dropping a large table is slow.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The status only decides on a warning, so an unresponsive server should not delay the real error.
+/// The timeout of the `/status` request. It is short because the reply only decides whether to
+/// warn, and an unresponsive server should not delay the real error.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Bytes received at a time while preparing.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Rows that one filling statement adds: 2 MB, so that each is a small entry of the log.
+/// Rows per INSERT when filling the table: 2 MB, so that each makes a small Raft log entry.
 const FILL_ROWS: u64 = 2_000;
 
 /// Bytes of text per row.
@@ -58,8 +59,8 @@ impl BenchServer {
         })
     }
 
-    /// Whether the server reports an unoptimised build. rqlite and older releases do not report
-    /// their build, and the user may lack the permission to ask.
+    /// Whether the server reports an unoptimised build. Returns false if that is unknown: rqlite
+    /// and older releases do not report their build, and the user may not have permission to ask.
     pub(super) fn is_unoptimised(&self) -> bool {
         let request = http::request(&self.url, "GET", "/status?key=runtime.optimised", b"");
         let Ok(mut connection) = self.connect(STATUS_TIMEOUT, BUFFER_BYTES) else { return false };
@@ -88,11 +89,13 @@ impl BenchServer {
         }
     }
 
-    /// Recreates and fills the shop. Returns whether the server enforces its foreign keys.
+    /// Recreates and fills the tables of the `shop-*` workloads. Returns whether the server
+    /// enforces their foreign keys.
     pub(super) fn open_shop(&self, shop: Shop) -> Result<bool, Failure> {
         self.close_shop()?;
         self.execute(&json!(shop::CREATE))?;
-        // A write tells more than /status, which misses a PRAGMA and needs another permission.
+        // Probe with a write, because `/status` does not reflect a PRAGMA and needs another
+        // permission.
         let (status, body) = self.exchange("/db/execute", &json!(shop::ORPHAN))?;
         let is_enforced = memchr::memmem::find(&body, b"FOREIGN KEY constraint failed").is_some();
         if !is_enforced {
@@ -152,9 +155,10 @@ pub(super) fn status_failure(status: u16, text: String) -> Failure {
     Failure::new(exit, text)
 }
 
-/// Whether a JSON reply reports a failure; the benchmark's own rows never hold that text.
+/// Whether a JSON reply reports a failure. A text search is enough, because the benchmark's own
+/// rows never contain these keys.
 pub(super) fn has_error(body: &[u8]) -> bool {
-    // The failed steps of a batch of Hrana have only a message.
+    // A failed step of a batch in Hrana (libSQL's protocol) has only a `message` key.
     [&b"\"error\":"[..], b"\"message\":"]
         .iter()
         .any(|key| memchr::memmem::find(body, key).is_some())
@@ -171,7 +175,8 @@ pub(super) fn describe(status: u16, body: &[u8]) -> String {
     format!("{status}{hint} {}", text.trim()).trim_end().to_owned()
 }
 
-/// SQL that adds `rows` rows, with `body` as an expression of `i`, their number.
+/// Returns SQL that inserts `rows` rows. `body` is an SQL expression that may use the row number
+/// `i`.
 fn fill(rows: u64, body: &str) -> String {
     format!(
         "INSERT INTO quorlite_bench(name, amount, body) WITH RECURSIVE n(i) AS \
@@ -180,7 +185,7 @@ fn fill(rows: u64, body: &str) -> String {
     )
 }
 
-/// Hexadecimal digits without a pattern, the same in every run (xorshift, Marsaglia 2003).
+/// Returns pseudo-random hexadecimal digits, the same in every run (xorshift, Marsaglia 2003).
 fn noise() -> String {
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
     let mut text = String::new();

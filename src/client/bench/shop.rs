@@ -1,13 +1,15 @@
-//! An application's load: a shop with foreign keys, secondary indexes and a trigger. Does no I/O.
+//! The `shop-*` benchmark workloads, which imitate an application: customers, items and sales, with
+//! foreign keys, secondary indexes and a trigger.
 //!
-//! The data comes from arithmetic, because rqlite replaces `random()` by one value for all rows.
+//! This module only builds SQL and requests, and does no I/O. The data is computed from row
+//! numbers, because rqlite replaces `random()` by a single value for all rows.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use super::http;
 use super::url::BenchUrl;
 
-/// About 45 GB. The products in `hexadecimal` stay far below 2^63.
+/// The largest shop, of about 45 GB. The multiplications in `hexadecimal` stay far below 2^63.
 pub(super) const CUSTOMERS_MAX: u64 = 100_000_000;
 
 const CUSTOMERS_PER_ITEM: u64 = 10;
@@ -17,27 +19,28 @@ const SALES_PER_CUSTOMER: u64 = 5;
 /// A sale writes its own row, its item and its customer.
 const ROWS_PER_SALE: u64 = 3;
 
-/// One of so many requests of [`ShopAction::Mixed`] is a sale.
+/// In [`ShopAction::Mixed`], one in this many requests is a sale.
 const REQUESTS_PER_SALE: u64 = 10;
 
-/// More than the longest run can sell of a single item.
+/// The initial stock of an item, which even the longest run cannot sell out.
 const STOCK: u64 = 1_000_000_000_000;
 
-/// Rows that one filling statement adds: about 1 MB, which a server with little memory takes.
+/// Rows per INSERT when filling a table: about 1 MB, which a server with little memory accepts.
 const FILL_ROWS: u64 = 10_000;
 
-/// A prime. It puts the items that one customer has bought on different pages.
+/// A prime stride that puts the items bought by one customer on different database pages.
 const ITEM_STEP: u64 = 7919;
 
-/// Sales go first, or dropping the other tables would check the foreign keys of every row.
+/// Drops the sales first, because dropping the other tables would otherwise check the foreign keys
+/// of every row.
 pub(super) const DROP: [&str; 3] = [
     "DROP TABLE IF EXISTS quorlite_bench_sale",
     "DROP TABLE IF EXISTS quorlite_bench_item",
     "DROP TABLE IF EXISTS quorlite_bench_customer",
 ];
 
-/// The indexes precede the rows. One that is built later has only full pages, and the first sales
-/// would measure their splitting.
+/// Creates the indexes before the rows. An index that is built afterwards has only full pages, so
+/// the first sales would measure page splits.
 pub(super) const CREATE: [&str; 5] = [
     "CREATE TABLE quorlite_bench_customer (id INTEGER PRIMARY KEY, email TEXT UNIQUE, name TEXT, \
      spent INTEGER NOT NULL DEFAULT 0)",
@@ -51,7 +54,8 @@ pub(super) const CREATE: [&str; 5] = [
     "CREATE INDEX quorlite_bench_sale_item ON quorlite_bench_sale(item)",
 ];
 
-/// Fails on a server that enforces foreign keys, and leaves the empty shop empty on any other.
+/// Probes whether the server enforces foreign keys. If it does, the INSERT fails. Otherwise the
+/// DELETE leaves the shop empty again.
 pub(super) const ORPHAN: [&str; 2] = [
     "INSERT INTO quorlite_bench_sale(customer, item) VALUES(0, 0)",
     "DELETE FROM quorlite_bench_sale WHERE customer = 0",
@@ -88,7 +92,7 @@ pub(super) struct Shop {
 }
 
 impl ShopAction {
-    /// Rows that one request writes, or that a page shows before anything more is sold.
+    /// Rows that one request writes, or that the page query returns before any further sale.
     pub(super) fn rows_per_request(self) -> u64 {
         match self {
             ShopAction::Page | ShopAction::Mixed => SALES_PER_CUSTOMER,
@@ -103,10 +107,12 @@ impl Shop {
         self.customers.div_ceil(CUSTOMERS_PER_ITEM)
     }
 
-    /// The statements that follow `CREATE`, each for a request of its own.
+    /// Returns the statements that fill the tables after `CREATE`. Each is sent as a separate
+    /// request.
     ///
-    /// Sales are added in passes over the customers. That spreads those of one customer over the
-    /// whole table, while a statement changes few pages of the indexes, however large they are.
+    /// Sales are added in several passes over the customers. This spreads one customer's sales over
+    /// the whole table, while each statement changes few index pages, however large the indexes
+    /// are.
     pub(super) fn filling(self) -> impl Iterator<Item = String> {
         let items = self.items();
         let customer = format!("i, 'c' || i || '@example.org', {}", hexadecimal(40));
@@ -122,8 +128,8 @@ impl Shop {
             .chain([TRIGGER.to_owned()])
     }
 
-    /// Returns a request for a customer and an item that `turn` selects without a pattern.
-    /// Prebuilt requests would keep to a few rows, which fit into any cache.
+    /// Returns a request for a customer and an item that are chosen by hashing `seed`. Prebuilt
+    /// requests would touch only a few rows, which fit into any cache.
     pub(super) fn request(self, url: &BenchUrl, action: ShopAction, turn: [usize; 3]) -> Vec<u8> {
         let bits = BuildHasherDefault::<DefaultHasher>::default().hash_one(turn);
         let (is_sale, bits) = (bits.is_multiple_of(REQUESTS_PER_SALE), bits / REQUESTS_PER_SALE);
@@ -144,7 +150,8 @@ impl Shop {
     }
 }
 
-/// Statements that add `rows` rows, with `values` as expressions of `i`, their number from 1 on.
+/// Returns statements that insert `rows` rows. `values` are SQL expressions that may use the row
+/// number `i`, which starts at 1.
 fn fill(table: &'static str, values: String, rows: u64) -> impl Iterator<Item = String> {
     (0..rows.div_ceil(FILL_ROWS)).map(move |part| {
         let (first, last) = (part * FILL_ROWS + 1, rows.min((part + 1) * FILL_ROWS));
@@ -155,7 +162,8 @@ fn fill(table: &'static str, values: String, rows: u64) -> impl Iterator<Item = 
     })
 }
 
-/// An expression of `i` with so many hexadecimal digits. Padding would compress too well.
+/// Returns an SQL expression that derives `digits` hexadecimal digits from the row number `i`.
+/// Constant padding would compress unrealistically well.
 fn hexadecimal(digits: u64) -> String {
     let word = |number: u64| {
         let factor = (number + 1).pow(3) * 2_654_435_761 % (1 << 32);

@@ -1,7 +1,7 @@
-//! Benchmarks backups and loads.
+//! Benchmarks transfers of the whole database: backups (downloads) and loads (uploads).
 //!
-//! Backups are counted and discarded. The load benchmark keeps one fresh backup in a temporary
-//! file.
+//! The bytes of a backup are counted and discarded. The load benchmark keeps one fresh backup in a
+//! temporary file, and uploads it repeatedly.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
@@ -22,10 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 /// Bytes received at a time.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Bytes of a reply kept to describe it when it turns out to be an error.
+/// How much of a reply is kept for the error message.
 const REPLY_BYTES_MAX: usize = 1024;
 
-/// Medians over the transfers that succeeded; zeros when none did.
+/// Medians over the transfers that succeeded, or zeros if none did.
 #[derive(Default)]
 pub(super) struct TransferStats {
     /// Size of the last transfer. Sizes differ only if another client writes.
@@ -33,7 +33,7 @@ pub(super) struct TransferStats {
     /// Backup: from the request to the first body byte. Load: from the last byte sent to the reply.
     pub(super) wait_milliseconds: f64,
     pub(super) seconds: f64,
-    /// 10^6 bytes a second.
+    /// One megabyte is 10^6 bytes.
     pub(super) megabytes_per_second: f64,
     pub(super) errors: ErrorCounts,
 }
@@ -65,7 +65,7 @@ pub(super) fn measure_backup(
 /// Fetches one backup and loads it, several times.
 pub(super) fn measure_load(server: &BenchServer) -> Result<TransferStats, Failure> {
     let (file, kept) = inspect::make_scratch(&inspect::scratch_folder())?;
-    // The standard library sends its own files within the kernel.
+    // With a plain `std::fs::File`, `io::copy` sends the data without leaving the kernel.
     let mut file =
         file.into_unwatched().map_err(|error| Failure::local(kept.path().display(), &error))?;
     fetch(server, "fmt=binary", &mut file)?.map_err(|why| match why {
@@ -133,7 +133,7 @@ fn fetch(
     full.map_or(Ok(copy), |error| Err(Failure::local("cannot keep the backup", &error)))
 }
 
-/// Sends one file as a load.
+/// Uploads one file to `/db/load`. The two levels of errors are as in `fetch`.
 fn send(
     server: &BenchServer,
     file: &mut File,
@@ -148,7 +148,7 @@ fn send(
         connection.stream.write_all(&request).map_err(BenchHttpError::Io)?;
         let sent = io::copy(file, &mut connection.stream);
         let waiting = Instant::now();
-        // A server that refuses may answer and close before it has taken everything.
+        // A server that refuses the upload may answer and close before it has read everything.
         let head =
             connection.receive_head().map_err(|why| sent.err().map_or(why, BenchHttpError::Io))?;
         let reply = start_of_body(&mut connection, &head)?;
@@ -160,7 +160,7 @@ fn send(
     Ok(attempt())
 }
 
-/// Receives a whole body, and keeps enough to describe it.
+/// Receives a whole body, and returns its first `REPLY_BYTES_MAX` bytes.
 fn start_of_body(
     connection: &mut BenchConnection,
     head: &ReplyHead,

@@ -1,4 +1,5 @@
-//! Parses the address of a server: `http://[user:password@]host[:port]`, or just `host:port`.
+//! Parses the address of the server to benchmark: `http://[user:password@]host[:port]`, or just
+//! `host:port`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,9 +14,9 @@ pub(super) struct BenchUrl {
     /// A name or an IP address, without brackets.
     pub(super) host: String,
     pub(super) port: u16,
-    /// The value of `Host`.
+    /// The value of the `Host` header.
     pub(super) authority: String,
-    /// The value of `Authorization`, if the URL has credentials.
+    /// The value of the `Authorization` header, if the URL has credentials.
     pub(super) authorization: Option<String>,
 }
 

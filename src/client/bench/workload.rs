@@ -1,6 +1,7 @@
-//! Defines the workloads and prebuilds their requests. Does no I/O.
+//! Defines the benchmark's workloads and prebuilds their requests. Does no I/O.
 //!
-//! The shop has its own tables. All other workloads use `quorlite_bench`.
+//! The `shop-*` workloads imitate an application and have their own tables. All others use the
+//! table `quorlite_bench`. The `hrana-*` workloads use Hrana, the HTTP protocol of libSQL.
 
 use serde_json::json;
 
@@ -68,9 +69,9 @@ pub(super) enum Dataset {
     Empty,
     /// `ROWS` small rows.
     Rows,
-    /// As many bytes as `--size` says.
+    /// As many bytes as `--size` specifies.
     Bytes,
-    /// The shop's tables instead, with as many customers as `--customers` says.
+    /// The shop's tables instead, with as many customers as `--customers` specifies.
     Shop,
 }
 
@@ -97,8 +98,8 @@ const ALL: &[Workload] = &[
     Workload { name: "backup-vacuum", kind: WorkloadKind::Backup("vacuum") },
     Workload { name: "backup-compress", kind: WorkloadKind::Backup("compress") },
     Workload { name: LOAD, kind: WorkloadKind::Load },
-    // The shop is last, so that it is in no backup. Its reads are first, because every sale makes
-    // a page longer, and a server would pay for having written fast.
+    // The shop runs last, so that its tables are in no backup. Its reads come first, because every
+    // sale lengthens the result of the page query, which would penalise a server that writes fast.
     Workload { name: "shop-page", kind: WorkloadKind::Shop(ShopAction::Page) },
     Workload { name: "shop-mixed", kind: WorkloadKind::Shop(ShopAction::Mixed) },
     Workload { name: "shop-sale", kind: WorkloadKind::Shop(ShopAction::Sale) },
@@ -106,8 +107,8 @@ const ALL: &[Workload] = &[
 ];
 
 /// Returns the workloads in a comma-separated list, in the order of `ALL`. A name also selects
-/// `NAME-*`. The default is all but `load`, which replaces the server's data, `hrana-*`, which
-/// not every server has, and `shop-*`, which needs tables of its own.
+/// `NAME-*`. The default is all but `load`, which replaces the server's data, `hrana-*`, which not
+/// every server supports, and `shop-*`, which needs separate tables.
 pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failure> {
     let Some(list) = list else {
         let is_usual =
@@ -170,8 +171,9 @@ impl Workload {
         }
     }
 
-    /// Returns the requests to send in rotation. Empty for backups, loads and the shop. For a
-    /// transaction they are what `hrana::transaction` returns.
+    /// Returns the requests to send in rotation. Empty for backups, loads and the shop. For
+    /// `HranaTransaction`, each element is the output of `hrana::transaction` and not yet an HTTP
+    /// request.
     pub(super) fn requests(&self, url: &BenchUrl) -> Vec<Vec<u8>> {
         let post = |target: &str, body: &str| http::request(url, "POST", target, body.as_bytes());
         let insert = format!(r#"["{INSERT}","fiona",20]"#);
@@ -207,7 +209,7 @@ impl Workload {
     }
 }
 
-/// Row numbers from 1 on, all over the table.
+/// Returns `VARIANTS` row ids that are scattered between 1 and `rows`.
 fn spread(rows: u64) -> impl Iterator<Item = u64> {
     (0..VARIANTS).map(move |variant| 1 + variant * 7919 % rows)
 }

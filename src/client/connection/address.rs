@@ -8,7 +8,7 @@ use super::settings::Scheme;
 /// The default port.
 pub(in crate::client) const PORT: u16 = 4001;
 
-/// Stands for a Unix socket in a URL. No server has the port 0.
+/// The placeholder that represents a Unix socket in a URL. No real server listens on port 0.
 pub(super) const SOCKET: &str = "localhost:0";
 
 /// Whether a host is the path of a Unix socket.
@@ -34,7 +34,7 @@ pub(super) enum AddressSyntax {
     UrlOrHost,
 }
 
-/// Why an address is refused. It never quotes a password.
+/// The reason why an address is invalid. The message never includes a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::client) enum BadAddress {
     #[error("{why}; it should be like {wanted}")]
@@ -55,7 +55,7 @@ pub(in crate::client) enum BadAddress {
     Downgrade,
 }
 
-/// The hosts that may be sent a password.
+/// The hosts to which the password may be sent.
 #[derive(Clone, Debug)]
 pub(in crate::client) enum PasswordScope {
     Any,
@@ -72,7 +72,8 @@ impl PasswordScope {
 }
 
 impl NodeAddress {
-    /// Reads `[scheme:]//host[:port]`, with or without a slash at its end.
+    /// Parses an address in the given `syntax`, with or without a trailing slash. `UrlOrHost` also
+    /// accepts the path of a Unix socket.
     pub(super) fn parse(text: &str, syntax: AddressSyntax) -> Result<NodeAddress, BadAddress> {
         if syntax == AddressSyntax::UrlOrHost && is_path(text) {
             return Ok(NodeAddress { host: text.to_owned(), ..NodeAddress::default() });
@@ -142,7 +143,7 @@ pub(super) fn split(text: &str) -> Option<(&str, Option<u16>)> {
     host_and_port(text).filter(|(_, port)| *port != Some(0))
 }
 
-/// Like [`split`], but takes port 0 too. An IPv6 address keeps its brackets.
+/// Like [`split`], but also accepts port 0. An IPv6 address keeps its brackets.
 pub(in crate::client) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
     let end = if text.starts_with('[') {
         text.find(']')? + 1

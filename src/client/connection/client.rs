@@ -1,7 +1,12 @@
-//! Sends requests over `ureq` to the first reachable node.
+//! The client's HTTP layer: sends requests over `ureq` to the first reachable node of a cluster.
 //!
-//! A write is sent once. If its response is lost, the error reports an unknown outcome. Reads and
-//! unsent requests are retried on the next node.
+//! Reads, and requests that were not sent completely, are retried on the next node. A write is sent
+//! only once, because it may have been applied even if its response is lost. The error then reports
+//! an unknown outcome.
+//!
+//! A request passes through these methods in order: `send` (in `killable`) adds Ctrl-C handling,
+//! `send_with_retries` retries after status 429, `send_to_any` fails over, `send_to_node` follows
+//! redirects, `exchange` attaches the body, and `run` applies the timeouts.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -34,19 +39,19 @@ use crate::util::error_code::{PAST_BYTES_HEADER, PAST_LOST_HEADER, TAG_HEADER};
 use crate::util::streams;
 use crate::{duration, outbound, proxy, tls};
 
-/// The connect timeout.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle timeout of a database transfer.
 pub(super) const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts the message for a timeout, where the node may still be up.
+/// The prefix of the message for a timeout, after which the node may still be running.
 pub(super) const NO_ANSWER: &str = "no answer from ";
 
-/// The number of unapplied log entries that may be committed.
+/// The response header with the number of log entries that the node has not applied, but that may
+/// be committed.
 const UNAPPLIED_HEADER: &str = "x-quorlite-unapplied";
 
-/// The node has to rejoin its cluster, and has done nothing.
+/// The response header of a node that must rejoin its cluster, and has not run the request.
 const OUT_HEADER: &str = "x-quorlite-out";
 
 const UNAUTHORISED: u16 = 401;
@@ -60,8 +65,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// Redirects followed for one request, as rqlite's client does.
 const REDIRECTS_MAX: usize = 21;
 
-/// How long idle connections are reused. Writes never reuse one, because the server might close it
-/// at that moment and leave the outcome unknown.
+/// How long idle connections are reused. Writes never reuse a connection, because the server might
+/// be closing it just then, which would leave the outcome unknown.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
 /// An HTTP client that fails over between the nodes of a cluster.
@@ -69,9 +74,9 @@ pub(in crate::client) struct Client {
     settings: ConnectionSettings,
     agent: Agent,
     send_state: Arc<SendState>,
-    /// Which of `settings.nodes` is in use.
+    /// The index of the node in use in `settings.nodes`.
     current: usize,
-    /// Marks unreachable nodes, so that each is reported once.
+    /// For each node, whether it was unreachable when last tried, so that it is reported only once.
     missed: Vec<bool>,
     /// Whether the warning about unapplied entries was printed.
     has_warned: bool,
@@ -83,10 +88,11 @@ struct RequestBodyReader<'a> {
     length: Option<u64>,
     send_state: &'a SendState,
     read: u64,
-    /// Whether all of it was read.
+    /// Whether the whole body has been read.
     is_whole: bool,
     effect: SideEffect,
-    /// Set once the whole body of a write was read. Servers ignore partial bodies.
+    /// Set only once the whole body of a write has been read, because servers ignore partial
+    /// bodies.
     in_flight: Option<InFlightWrite>,
     failed: Option<io::Error>,
 }
@@ -108,7 +114,7 @@ impl Client {
         Ok(Client { settings, agent, send_state, current: 0, missed, has_warned: false })
     }
 
-    /// `host:port` of the node in use.
+    /// Returns `host:port` of the node in use.
     pub(in crate::client) fn node(&self) -> &str {
         &self.settings.nodes[self.current]
     }
@@ -117,13 +123,13 @@ impl Client {
         &self.settings
     }
 
-    /// Ends failover: all further requests go to the node in use.
+    /// Disables failover: all further requests go to the node in use.
     pub(in crate::client) fn pin_node(&mut self) {
         self.settings.nodes = vec![self.node().to_owned()];
         (self.current, self.missed) = (0, vec![false]);
     }
 
-    /// Begins the next request with the next node.
+    /// Makes the next request start with the next node in the list.
     pub(in crate::client) fn next_node(&mut self) {
         self.current = (self.current + 1) % self.settings.nodes.len();
     }
@@ -149,12 +155,13 @@ impl Client {
     }
 
     /// Sends a request to the current node and fails over if that is safe. Retries after status
-    /// 429, honouring `Retry-After`, because the node has done nothing. Password guessing from the
-    /// same address can cause that status.
+    /// 429, honouring `Retry-After`, because the node has not run the request. Password guessing
+    /// from the same address can cause that status.
     ///
     /// # Errors
-    /// `Status::Unreachable` if no node took the request, `Status::Unknown` if one may have.
-    /// HTTP errors are returned as `Ok`; see [`ServerResponse::successful`].
+    ///
+    /// `Status::Unreachable` if no node received the request, and `Status::Unknown` if one may
+    /// have. HTTP errors are returned as `Ok`; see [`ServerResponse::successful`].
     pub(super) fn send_plainly(
         &mut self,
         mut call: ClientCall<'_>,
@@ -169,7 +176,8 @@ impl Client {
             let response = self.send_to_any(&mut call)?;
             // A stream may come from a pipe, which cannot be read twice.
             let can_repeat = !matches!(call.body, CallBody::Stream(_));
-            // A command that runs for days must outlive a change of its password, as by `rekey`.
+            // A command that runs for days must survive a change of its password, for example by
+            // `rekey`.
             if response.status == UNAUTHORISED && self.settings.renew_password() && can_repeat {
                 continue;
             }
@@ -191,6 +199,9 @@ impl Client {
         }
     }
 
+    /// Prints the server's notices about its undo log (the old page contents that make writes
+    /// revertible): that it could not record this write, or that it still holds the pages of a
+    /// database that has shrunk.
     fn tell_of_past(&self, response: &ServerResponse) {
         if let Some(why) = response.header(PAST_LOST_HEADER) {
             warn(format_args!("quorlite: warning: {why}"));
@@ -205,7 +216,7 @@ impl Client {
         }
     }
 
-    /// Warns once that a response may lack acknowledged writes.
+    /// Warns, only once, that acknowledged writes may be missing from a response.
     fn warn_of_missing(&mut self, response: &ServerResponse) {
         let Some(count) = response.header(UNAPPLIED_HEADER) else { return };
         if !std::mem::replace(&mut self.has_warned, true) {
@@ -236,8 +247,8 @@ impl Client {
                     (self.current, self.missed[at]) = (at, false);
                     return Ok(response);
                 }
-                // A body such as stdin cannot be reopened for the next node. Keep the earlier
-                // errors then.
+                // A body such as stdin cannot be reopened for the next node. In that case, report
+                // the errors of the earlier nodes too.
                 Err(SendFailure::Local(failure)) if reasons.is_empty() => return Err(failure),
                 Err(SendFailure::Local(failure)) => {
                     reasons.push(failure.text);
@@ -269,6 +280,7 @@ impl Client {
         Err(Failure::unreachable(text))
     }
 
+    /// Sends the request to `node`, and follows its redirects.
     fn follow(&self, node: &str, call: &mut ClientCall<'_>) -> Result<ServerResponse, SendFailure> {
         let user = self.settings.user_for(node);
         let scheme = if node == SOCKET { Scheme::Http } else { self.settings.scheme }.name();
@@ -346,7 +358,7 @@ impl Client {
             lost => lost,
         });
         match source.failed {
-            // The server cannot have taken a body that ends too early.
+            // The server cannot have accepted a truncated body.
             Some(error) if answered.is_err() => Err(unread(error)),
             _ => answered,
         }
@@ -405,7 +417,8 @@ impl Client {
                 _ => None,
             };
             let why = why.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
-            // A server that closed early lacks part of the request and runs none of it.
+            // A server that closed the connection early has an incomplete request, and runs none of
+            // it.
             let is_whole = self.send_state.has_sent() && !self.send_state.has_stopped_sending();
             if is_whole && !lost::is_refused_by_tls(&error) {
                 SendFailure::Unanswered(why)
@@ -453,7 +466,7 @@ fn head(
     {
         request = request.header(SENDER_HEADER, mark);
     }
-    // Credentials are also sent after a redirect, which normally names the leader. `redirect`
+    // Credentials are also sent after a redirect, which normally points to the leader. `redirect`
     // refuses a downgrade from https to http.
     if let Some((name, password)) = user {
         let encoded = STANDARD.encode(format!("{name}:{password}"));

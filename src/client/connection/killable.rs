@@ -1,4 +1,8 @@
-//! What the client adds to a request that the cluster lists as running work.
+//! Adds Ctrl-C handling and timeout diagnosis to requests.
+//!
+//! The cluster lists database requests as running work (`quorlite ps`), and can kill them.
+//! `Client::send` registers each such request with `client::cancel`, so that Ctrl-C kills it. If a
+//! write times out, `send` asks the cluster what is blocking writes, and adds that to the error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +15,16 @@ use crate::client::cancel::{self, CANCEL_WAIT_MAX, KillReply};
 use crate::client::failure::{Failure, Status};
 use crate::util::error_code::ErrorCode;
 
-/// Time to ask what a write has waited for. A frozen member delays the answer by two seconds.
+/// The timeout for asking what has blocked a write. A frozen member delays the answer by two
+/// seconds.
 const BLOCKER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// Like [`Self::send_plainly`]. Ctrl-C kills the request, and a timeout names its cause.
+    /// Like [`Self::send_with_retries`], but Ctrl-C kills the request, and the error for a
+    /// timed-out write includes the cause.
     ///
-    /// A killed request is an error, so that no caller takes its status for a reason to try again.
+    /// A killed request is returned as `Err`, so that no caller mistakes its HTTP status for a
+    /// reason to retry.
     pub(in crate::client) fn send(
         &mut self,
         call: ClientCall<'_>,
@@ -41,7 +48,7 @@ impl Client {
         }
     }
 
-    /// The settings of a quiet client that begins with the node in use.
+    /// Returns the settings for a second, quiet client that starts with the node in use.
     pub(super) fn settings_from_node(&self) -> ConnectionSettings {
         let mut settings = self.settings().clone();
         let place = settings.nodes.iter().position(|node| node == self.node());
@@ -50,6 +57,7 @@ impl Client {
         settings
     }
 
+    /// Asks the cluster for a sentence that describes what is blocking writes, if anything is.
     fn blocker(&self) -> Option<String> {
         let wait = TimeoutPolicy::Within(BLOCKER_WAIT_MAX.min(self.settings().timeout));
         let mut client = Self::new(self.settings_from_node()).ok()?;

@@ -1,7 +1,8 @@
-//! Tells a node that stands still from one that waits for a change or runs a slow query.
+//! Distinguishes a frozen node from one that is waiting for a change or running a slow query.
 //!
-//! TCP cannot tell, because the kernel answers for a frozen process. So a second connection sends
-//! `OPTIONS`, which every release answers at once and without a password.
+//! TCP cannot tell the difference, because the kernel keeps answering for a frozen process. When a
+//! request with `TimeoutPolicy::WhileAlive` has received nothing for a while, a second connection
+//! therefore sends `OPTIONS`, which every release answers immediately and without a password.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use std::time::Duration;
 use ureq::http::{Request, Uri};
 use ureq::{Agent, Error, Proxy, SendBody};
 
-/// The silence before a probe, and the time for its answer. Both together are below ten seconds.
+/// How long a node may be silent before it is probed, and also the timeout of the probe. Together
+/// they detect a frozen node in under ten seconds.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
@@ -26,7 +28,8 @@ impl LivenessProbe {
 
     /// Fails unless the node answers in time, with any status.
     pub(super) fn check(&self) -> Result<(), Error> {
-        // A node has fewer than two connections for each waiter.
+        // Close the probe's connection, because a node does not allow enough connections for every
+        // waiting client to hold two.
         let request = Request::options(&self.url).header("Connection", "close");
         let request = self.agent.configure_request(request.body(SendBody::none())?);
         let request = request.proxy(self.proxy.clone()).timeout_global(Some(SILENCE_MAX));

@@ -1,4 +1,5 @@
-//! Classifies and describes requests that got no response.
+//! Classifies requests that got no response by whether they are safe to retry, and turns `ureq` and
+//! TLS errors into messages for the user.
 
 use std::fmt::Display;
 use std::io;
@@ -16,20 +17,20 @@ use crate::tls::{NOTHING_IN_COMMON, is_of_handshake};
 pub(super) enum SendFailure {
     /// The request was not sent or not executed. Another node may be tried.
     Unsent(String),
-    /// The outcome is unknown.
+    /// The request was sent but not answered, so its outcome is unknown.
     Unanswered(String),
     /// A local error. Another node would not help.
     Local(Failure),
 }
 
-/// Returns the failure for an unknown outcome.
+/// Returns the failure for a write that may or may not have been applied.
 pub(in crate::client) fn unknown(why: &str) -> Failure {
     let text = format!("nobody knows whether it was done, look before you repeat it: {why}");
     Failure::new(Status::Unknown, text)
 }
 
-/// Whether an error shows that the server refused this client before it took any request. With
-/// TLS 1.3 the client's certificate is refused after the first request has left.
+/// Whether an error shows that the server refused this client before it accepted any request. With
+/// TLS 1.3, the refusal of a client certificate arrives only after the first request has been sent.
 pub(super) fn is_refused_by_tls(error: &Error) -> bool {
     matches!(rustls_error(error), Some(rustls::Error::AlertReceived(alert)) if is_of_handshake(*alert))
 }

@@ -1,21 +1,25 @@
-//! Connection settings and the HTTP client.
+//! Connection settings and the HTTP client, through which the commands reach the cluster.
 //!
-//! | file       | purpose                                    |
-//! |------------|--------------------------------------------|
-//! | settings   | merges and validates the options           |
-//! | sources    | the environment and the configuration file |
-//! | address    | parses hosts, ports and URLs               |
-//! | password   | reads passwords and hides them in messages |
-//! | client     | requests over `ureq`, with failover        |
-//! | killable   | Ctrl-C, kills, and the cause of a timeout  |
-//! | no_leader  | the cause of "leader not found"            |
-//! | response   | responses and HTTP errors                  |
-//! | liveness   | notices a frozen node during a long wait   |
-//! | lost       | transport errors                           |
-//! | send_state | tracks whether a request was sent          |
-//! | request    | a request's body, timeout and side effect  |
-//! | own_mark   | tells the node which process has written   |
-//! | redirect   | resolves redirects                         |
+//! `ConnectionSettings` merges the command line, the environment and the configuration file.
+//! `Client` sends requests, follows redirects and fails over to other nodes. A write that may have
+//! reached a node is never sent again: the client reports an unknown outcome instead.
+//!
+//! | file         | purpose                                                  |
+//! |--------------|----------------------------------------------------------|
+//! | settings     | merges and validates the options                         |
+//! | sources      | the environment and the configuration file               |
+//! | address      | parses hosts, ports and URLs                             |
+//! | password     | reads passwords and hides them in messages               |
+//! | client       | requests over `ureq`, with failover                      |
+//! | killable     | kills a request on Ctrl-C, and explains a timeout        |
+//! | no_leader    | explains the error "leader not found"                    |
+//! | response     | responses and HTTP errors                                |
+//! | liveness     | detects a frozen node during a long wait                 |
+//! | send_failure | classifies transport errors                              |
+//! | send_state   | tracks whether a request was sent                        |
+//! | request      | a request's body, timeout and side effect                |
+//! | caller_id    | identifies the process behind a write, for `revert last` |
+//! | redirect     | resolves redirects                                       |
 
 mod address;
 mod client;

@@ -1,7 +1,8 @@
 //! Explains the error "leader not found".
 //!
-//! That text is rqlite's, and HTTP clients match it, so the server cannot add the cause. The client
-//! instead asks the node's `/readyz` once, when it is about to show the error.
+//! The server cannot add the cause to this message, because the text comes from rqlite and HTTP
+//! clients match on it. Instead, the client queries the node's `/readyz` once, just before it
+//! prints the error.
 
 use std::time::Duration;
 
@@ -10,17 +11,18 @@ use crate::client::failure::{Failure, Status};
 use crate::util::advice::advice;
 use crate::util::error_code::NO_LEADER;
 
-/// The node probes the other voters for up to a second, and a frozen node must not delay the error.
+/// The timeout of the `/readyz` request. The node probes the other voters for up to a second, but a
+/// frozen node must not delay the error for long.
 const DIAGNOSIS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How each line of `/readyz` begins.
 const CHECK_MARK: &str = "[+]";
 
-/// The last line of `/readyz` if the node knows nothing more.
+/// The last line of `/readyz` if the node knows no more specific cause.
 const NO_KNOWN_CAUSE: &str = "leader does not exist";
 
 impl Client {
-    /// Returns the cause and the next command, if the failure is due to a missing leader.
+    /// Returns the cause and a suggested command, if the failure is due to a missing leader.
     pub(in crate::client) fn explain_no_leader(&self, failure: &Failure) -> Option<String> {
         if !matches!(failure.status, Status::NotReady | Status::Unknown)
             || !failure.text.contains(NO_LEADER)
@@ -54,7 +56,8 @@ impl Client {
         })
     }
 
-    /// Returns the status of `/readyz` and its last check, if the node gives them.
+    /// Returns the HTTP status of `/readyz` and its last line, or `None` if the request fails or
+    /// the response has another format.
     fn ask_readiness(&self) -> Option<(u16, String)> {
         let wait = TimeoutPolicy::Within(DIAGNOSIS_WAIT_MAX.min(self.settings().timeout));
         let mut client = Self::new(self.settings_from_node()).ok()?;

@@ -1,4 +1,10 @@
-//! The mark by which `revert last` finds the caller's last command. See `command::sender`.
+//! Computes the id that the client attaches to its requests, so that `revert last` can find the
+//! caller's most recent command.
+//!
+//! The id (a `CallerId`) identifies the caller and the command. The caller is a hash of
+//! `QUORLITE_CALLER` if that is set. Otherwise it is the client's session, such as a terminal or
+//! one run of a cron job, plus the chain of processes from the session down to the client.
+//! `command::sender` describes the format.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::{LazyLock, Mutex};
@@ -9,13 +15,14 @@ use crate::command::sender::{JOBS_HEADER, JOBS_MAX, MarkedCommand, MarkedProcess
 use crate::os;
 use crate::os::ancestors::{self, SessionProcess};
 
-/// All commands with the same value of this variable have the same caller, on any machine.
+/// All commands with the same value of this variable count as one caller, on any machine.
 const CALLER_VARIABLE: &str = "QUORLITE_CALLER";
 
-/// Among a million commands of one caller, two in a row have the same random id once in a million.
+/// The width of a random command id. In a million commands of one caller, the chance that two
+/// consecutive ones share an id is one in a million.
 const RANDOM_ID_BITS: u32 = 40;
 
-/// `None` without the variable and without `/proc`.
+/// The caller's id, or `None` if the variable is unset and `/proc` is unavailable.
 static CALLER: LazyLock<Option<SenderMark>> =
     LazyLock::new(|| match std::env::var_os(CALLER_VARIABLE).filter(|name| !name.is_empty()) {
         Some(name) => Some(SenderMark::named(&Sha256::digest(name.as_bytes()))),
@@ -23,13 +30,15 @@ static CALLER: LazyLock<Option<SenderMark>> =
     });
 
 static COMMAND: LazyLock<Mutex<MarkedCommand>> = LazyLock::new(|| {
-    // Every write stores the id, so it is short where the rest of the mark is unique.
+    // Every write stores the command id, so use a short one if the caller's id already identifies
+    // this process.
     let is_unique = CALLER.as_ref().is_some_and(SenderMark::identifies_process);
     let id = if is_unique { 0 } else { os::random_u64() >> (u64::BITS - RANDOM_ID_BITS) };
     Mutex::new(MarkedCommand { id, continues: false })
 });
 
-/// The mark for the next request.
+/// Returns the value of the sender header for the next request. After a request that `may_write`,
+/// all further requests are flagged as continuing the same command.
 pub(super) fn next_mark(may_write: bool) -> Option<String> {
     let mut command = os::lock(&COMMAND);
     let mark = CALLER.clone()?.with_command(*command);
@@ -43,7 +52,8 @@ pub(in crate::client) fn begin_command() {
     *command = MarkedCommand { id: command.id + 1, continues: false };
 }
 
-/// Names the jobs that run concurrently with this command. Not every job can tell that it is one.
+/// Returns the name and value of the header that lists the jobs running concurrently with this
+/// command. The list is needed because not every job can detect that it runs in the background.
 pub(in crate::client) fn jobs_header() -> (&'static str, String) {
     let is_named = CALLER.as_ref().is_some_and(SenderMark::is_named);
     let jobs = if is_named { Vec::new() } else { ancestors::running_jobs() };
@@ -51,6 +61,7 @@ pub(in crate::client) fn jobs_header() -> (&'static str, String) {
     (JOBS_HEADER, marks.collect::<Vec<_>>().join(","))
 }
 
+/// Builds the id for a chain of processes, whose first element identifies the session.
 fn mark_of(all: &[SessionProcess]) -> Option<SenderMark> {
     let first = all.first()?;
     let session = format!("{} {} {}", ancestors::id_space()?, first.id, first.started);

@@ -1,5 +1,5 @@
-//! Reads passwords from a file or the terminal, because every local user can see a command line.
-//! Also removes passwords from messages.
+//! Reads passwords from a file or the terminal, because a command line is visible to every local
+//! user. Also removes passwords from messages.
 
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
 use std::path::Path;
@@ -59,7 +59,8 @@ fn read(path: &Path) -> Result<String, Failure> {
     read.map_err(|error| Failure::local(what(), &error))
 }
 
-/// A pipe cannot be read twice, and a file is empty while it is rewritten.
+/// Reads the password file again. Returns `None` for a pipe, which cannot be read twice, and for an
+/// empty line, because the file may be in the middle of being rewritten.
 pub(super) fn read_again(path: &Path) -> Option<String> {
     let line = fs::is_file(path).then(|| File::open(path).and_then(first_line).ok())?;
     line.filter(|line| !line.is_empty())
@@ -76,7 +77,7 @@ pub(in crate::client) fn first_line(source: impl io::Read) -> io::Result<String>
     Ok(line.split(['\n', '\r']).next().unwrap_or_default().to_owned())
 }
 
-/// Asks for the password of this user on the terminal.
+/// Prompts on the terminal for the password of this user.
 fn ask(name: &str) -> Result<String, Failure> {
     let ways = "give it by --password-file FILE, by QUORLITE_USER=NAME:PASSWORD or in a file of \
                 options";
@@ -91,7 +92,7 @@ fn ask(name: &str) -> Result<String, Failure> {
     })
 }
 
-/// Asks on the terminal, without showing what is typed.
+/// Prompts on the terminal, without echoing the input.
 pub(in crate::client) fn prompt(text: &str) -> io::Result<String> {
     interrupt::restore_terminal_at_end();
     // Disable echo before prompting, or early input would be visible.

@@ -8,7 +8,7 @@ use ureq::http::Uri;
 use super::response::ServerResponse;
 use super::settings::Scheme;
 
-/// Why a redirect to this location is not followed.
+/// The reason why a redirect is not followed. Each variant holds the redirect's URL.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RedirectError {
     #[error("it redirects to {0}, which is no URL")]
@@ -19,7 +19,7 @@ pub(super) enum RedirectError {
     Scheme(String),
 }
 
-/// The URL that an answer redirects to, or why it is not followed; `None` if it is no redirect.
+/// Returns the URL that a response redirects to, or `None` if the response is not a redirect.
 pub(super) fn redirected(
     from: &Uri,
     response: &ServerResponse,
@@ -30,7 +30,7 @@ pub(super) fn redirected(
     response.header("location").map(|location| resolve(from, location))
 }
 
-/// Resolves a `TargetLocation`, which may be relative (RFC 3986, section 4.2).
+/// Resolves a `Location` header, which may be relative (RFC 3986, section 4.2).
 fn resolve(from: &Uri, location: &str) -> Result<Uri, RedirectError> {
     let scheme = from.scheme_str().unwrap_or(Scheme::Http.name());
     let authority = from.authority().map_or("", |authority| authority.as_str());

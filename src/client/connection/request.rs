@@ -19,11 +19,12 @@ pub(in crate::client) enum SideEffect {
 pub(in crate::client) enum TimeoutPolicy {
     /// The whole exchange must finish within `--http-timeout`.
     Configured,
-    /// The server may be silent for `--http-timeout`. The time spent on printing does not count.
+    /// The server may be silent for `--http-timeout` at a time. Time that the client spends
+    /// printing does not count.
     Idle,
     /// The whole exchange must finish within this time.
     Within(Duration),
-    /// Like `Within`, but a node that stands still is left early if there is another.
+    /// Like `Within`, but fails over early if the node is frozen and there is another node to try.
     WhileAlive(Duration),
     /// No limit while bytes flow. The server has this long to start its response.
     Transfer(Duration),
@@ -37,14 +38,15 @@ pub(in crate::client) enum CallBody<'a> {
     Empty,
     Json(&'a [u8]),
     SpooledJson(&'a Spool),
-    /// Opened for every attempt; an error ends the request with it.
+    /// A function that opens the body for each attempt. If it fails, the request fails with its
+    /// error.
     Stream(&'a mut dyn FnMut() -> io::Result<OpenedBody>),
 }
 
-/// A request.
+/// An HTTP request, independent of the node that it is sent to.
 pub(in crate::client) struct ClientCall<'a> {
     pub(in crate::client) method: &'static str,
-    /// Path and query, without the prefix and without a slash in front.
+    /// The path and query, without the configured path prefix and without a leading slash.
     pub(in crate::client) target: &'a str,
     pub(in crate::client) headers: &'a [(&'static str, String)],
     pub(in crate::client) body: CallBody<'a>,

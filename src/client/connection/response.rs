@@ -23,7 +23,7 @@ use crate::util::streams;
 /// Maximum bytes shown of an error body.
 const ERROR_BYTES_MAX: u64 = 64 << 10;
 
-/// How a node begins its answer to plain HTTP on a port with TLS.
+/// The start of a node's response to plain HTTP on a TLS port.
 const NEEDS_HTTPS: &str = "this port speaks HTTPS";
 
 /// Too Many Requests: the node did not process the request.
@@ -37,12 +37,13 @@ pub(in crate::client) struct ServerResponse {
     pub(super) effect: SideEffect,
     /// The request URL, after redirects.
     pub(super) url: Uri,
-    /// What a status 401 means for the user who has sent the request.
+    /// The explanation of a status 401, worded for the user who sent the request.
     pub(super) denial: Option<String>,
 }
 
 impl ServerResponse {
-    /// Notes why `user` was refused. rqlite and older nodes do not say.
+    /// For status 401, records why `user` was refused. rqlite and older nodes do not report the
+    /// reason.
     pub(super) fn sent_as(self, user: Option<&str>, settings: &ConnectionSettings) -> Self {
         let denial = || match (user, self.header(Denial::HEADER).and_then(Denial::from_header)) {
             (None, _) => "it wants a user (-u USER, --password-file FILE)".to_owned(),
@@ -53,7 +54,8 @@ impl ServerResponse {
                 "the password of {user} is wrong, or there is no such user (-u, --password-file)"
             ),
             (Some(user), Some(Denial::Permission { lacks, has })) => {
-                // That command replaces the list.
+                // `users perms` replaces the whole list, so include the permissions that the user
+                // has.
                 let all = format!("{has},{lacks}");
                 let grant =
                     advice!("quorlite users perms {} {}", user, all.trim_start_matches(','))
@@ -75,7 +77,8 @@ impl ServerResponse {
         Self { denial: (self.status == 401).then(denial), ..self }
     }
 
-    /// Adds the server's reason for a status 401 to a message in rqlite's words, which has none.
+    /// Prints the server's reason for a status 401, for callers whose own message imitates rqlite's
+    /// and so has no reason.
     pub(in crate::client) fn warn_of_denial(&self) {
         if let Some(why) = self.denial.as_ref().filter(|_| self.header(Denial::HEADER).is_some()) {
             print_error(why);
@@ -91,7 +94,7 @@ impl ServerResponse {
         self.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok())
     }
 
-    /// The code of an error response. An older server sends none: see [`Failure::code`].
+    /// The code of an error response. Older servers send none: see [`Failure::code`].
     pub(in crate::client) fn error_code(&self) -> Option<ErrorCode> {
         ErrorCode::parse(self.header(error_code::HEADER)?)
     }
@@ -129,7 +132,8 @@ impl ServerResponse {
         serde_json::from_slice(&self.successful()?.bytes()?).map_err(|_| Failure::not_of_this_api())
     }
 
-    /// Returns a function that reads more of the body. Any time may pass between two calls.
+    /// Returns a function that reads more of the body. The caller may pause for any time between
+    /// calls, because a long body is received in the background.
     pub(in crate::client) fn into_source(
         self,
     ) -> impl FnMut(&mut [u8]) -> Result<usize, Failure> + 'static {
@@ -160,8 +164,8 @@ impl ServerResponse {
         })
     }
 
-    /// Like `successful`, but `word` builds the message. It receives the status line, such as `401
-    /// Unauthorized`, and the server's text, which may be empty.
+    /// Like `successful`, but `message` builds the error text. It receives the status line, such as
+    /// `401 Unauthorized`, and the server's text, which may be empty.
     pub(in crate::client) fn successful_with(
         self,
         word: impl FnOnce(&str, &str) -> String,
@@ -185,7 +189,7 @@ impl ServerResponse {
         if code == 400 && text.starts_with(NEEDS_HTTPS) {
             text = format!("{text}. {}", sources::https_advice(&self.url));
         }
-        // A proxy that lost its upstream does not know the outcome either.
+        // A proxy that lost its upstream connection does not know the outcome either.
         let is_open =
             matches!(code, 502 | 504) || (code >= 500 && error_code::leaves_outcome_unknown(&text));
         let is_unknown = is_unknown || (self.effect == SideEffect::Some && is_open);
@@ -211,7 +215,7 @@ impl ServerResponse {
     }
 }
 
-/// Returns the failure for a body that did not arrive whole.
+/// Returns the failure for a truncated response body. For a write, the outcome is unknown.
 pub(in crate::client) fn cut_short(effect: SideEffect, why: &dyn Display) -> Failure {
     match effect {
         SideEffect::Some => lost::unknown(&why.to_string()),

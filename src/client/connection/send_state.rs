@@ -1,10 +1,11 @@
-//! A transport layer that records whether a request was sent.
+//! `ureq` transport wrappers that record whether a request was sent, so that the client knows
+//! whether a retry is safe. Also connects to Unix sockets.
 //!
-//! If no byte was written, the request may go to the next node after any error. `client` and `lost`
-//! also allow that after a TLS refusal or a partial upload.
+//! If no byte was written, the request may go to the next node after any error. The modules
+//! `client` and `send_failure` also allow that after a TLS refusal or a partial upload.
 //!
-//! A server may respond and close during an upload, for example if its disk is full. Sending then
-//! stops, but the response is still read.
+//! A server may respond and close the connection during an upload, for example if its disk is full.
+//! Sending then stops, but the response is still read.
 
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
@@ -30,7 +31,7 @@ use crate::storage::durable;
 pub(super) struct SendState {
     /// The destination server, as opposed to a proxy.
     target: Mutex<Option<Authority>>,
-    /// Runs whenever the server is silent for long.
+    /// Checks that the server is alive whenever it has been silent for `SILENCE_MAX`.
     probe: Mutex<Option<LivenessProbe>>,
     has_sent: AtomicBool,
     has_stopped_sending: AtomicBool,
@@ -45,7 +46,7 @@ impl SendState {
         self.has_stopped_sending.store(false, Ordering::Relaxed);
     }
 
-    /// Whether any byte of the request was handed to the system.
+    /// Whether any byte of the request was passed to the operating system.
     pub(super) fn has_sent(&self) -> bool {
         self.has_sent.load(Ordering::Relaxed)
     }
@@ -56,7 +57,7 @@ impl SendState {
     }
 }
 
-/// Connects to the Unix socket, or else as its inner connector does.
+/// Connects to the Unix socket if the URL refers to it, and otherwise uses the inner connector.
 #[derive(Debug)]
 pub(super) struct UnixConnector<C>(pub(super) Option<PathBuf>, pub(super) C);
 
@@ -142,12 +143,13 @@ impl<T: Transport> Transport for TrackedTransport<T> {
             timeout.per_read = None;
         }
         let Some(send_state) = &self.send_state else { return self.inner.await_input(timeout) };
-        // It is taken out, because its own request passes here too.
+        // Take the probe out of the state, because the probe's own request also passes through
+        // here.
         let probe = os::lock(&send_state.probe).take();
         let Some(probe) = probe else { return self.inner.await_input(timeout) };
         timeout.per_read = Some(SILENCE_MAX.into());
         let has_progressed = match self.inner.await_input(timeout) {
-            // ureq then calls again, with the time that is left.
+            // If the probe succeeds, ureq calls this function again with the remaining time.
             Err(Error::Timeout(Timeout::PerRead)) => probe.check().map(|()| true),
             other => other,
         };

@@ -1,4 +1,9 @@
-//! Connection settings. Precedence: command line, environment, configuration file, defaults.
+//! The client's connection settings: which nodes to contact, with which credentials and TLS
+//! options.
+//!
+//! `ConnectionArguments` holds the options of one source. `ConnectionSettings` is the validated
+//! result of merging all sources, in this order of precedence: command line, environment,
+//! configuration file, defaults.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -84,14 +89,15 @@ pub(in crate::client) enum Scheme {
 /// Where to connect and how.
 #[derive(Clone)]
 pub(in crate::client) struct ConnectionSettings {
-    /// `host:port` of the nodes, IPv6 in brackets; never empty; the first is tried first.
+    /// `host:port` of each node, with IPv6 addresses in brackets, in the order in which they are
+    /// tried. Never empty.
     pub(in crate::client) nodes: Vec<String>,
-    /// The Unix socket that the node [`SOCKET`] stands for.
+    /// The path of the Unix socket that the placeholder node [`SOCKET`] represents.
     pub(in crate::client) socket: Option<PathBuf>,
     pub(in crate::client) scheme: Scheme,
-    /// Begins and ends with a slash.
+    /// The prefix of all API paths. Begins and ends with a slash.
     pub(in crate::client) prefix: String,
-    /// Name and password. Requests take them from [`Self::user_for`].
+    /// The user's name and password. Requests must obtain them from [`Self::user_for`].
     pub(in crate::client) user: Option<(String, String)>,
     pub(in crate::client) password_file: Option<PathBuf>,
     pub(in crate::client) password_scope: PasswordScope,
@@ -102,9 +108,10 @@ pub(in crate::client) struct ConnectionSettings {
     pub(in crate::client) timeout: Duration,
     /// Receives failover messages.
     pub(in crate::client) terminal: Terminal,
-    /// The options that another command needs to reach the same cluster.
+    /// The options that a suggested command needs in order to reach the same cluster.
     pub(in crate::client) given_options: Advice,
-    /// The same without the user and the password, for a command that another user must run.
+    /// `given_options` without the user and the password file, for a command that another user must
+    /// run.
     pub(in crate::client) cluster_options: Advice,
 }
 
@@ -118,7 +125,7 @@ impl Scheme {
 }
 
 impl From<String> for UserAndPassword {
-    /// The first colon ends the name: passwords may hold more of them, names cannot.
+    /// Splits at the first colon, because a password may contain colons but a name cannot.
     fn from(text: String) -> UserAndPassword {
         let (name, password) = text.split_once(':').unzip();
         UserAndPassword {
@@ -155,7 +162,7 @@ impl ConnectionArguments {
         Ok(self)
     }
 
-    /// Fills unset options from `weaker`.
+    /// Fills unset options from `weaker`, a source with lower precedence.
     pub(super) fn or(self, weaker: ConnectionArguments) -> ConnectionArguments {
         let (mut this, mut weaker) = (self, weaker);
         if this.host.is_some() || this.port.is_some() {
@@ -205,7 +212,8 @@ impl ConnectionArguments {
         self
     }
 
-    /// The options that name the cluster and the user. A password is never printed.
+    /// Formats the options that identify the cluster and the user, for use in a suggested command.
+    /// A password is never included.
     fn to_repeat(&self) -> Advice {
         let alternatives = self.alternatives.iter().map(|node| advice!("-a {}", node));
         let options = [
@@ -237,14 +245,15 @@ impl ConnectionSettings {
     ) -> Result<ConnectionSettings, Failure> {
         let mut repeated = given.clone();
         let (given, password_scope) = sources::complete(given.clone(), terminal)?;
-        // The reader of cron's mail does not have the variables of the crontab.
+        // Spell out an address that came from the environment. A user who reads a suggested command
+        // in cron's mail does not have the crontab's variables.
         if !repeated.names_node() && sources::has_node_variable() {
             repeated = given.clone().with_whole_address();
         }
         let host = given.host.as_deref().unwrap_or(HOST);
         let socket = is_path(host).then(|| PathBuf::from(host));
         let (node, password_scope) = match host_of(host) {
-            // `sources` has dropped a password that is not meant for it.
+            // `sources` has already dropped any password that is not meant for this socket.
             _ if socket.is_some() => (SOCKET.to_owned(), PasswordScope::Any),
             Ok(host) => (format!("{host}:{}", given.port.unwrap_or(PORT)), password_scope),
             Err(why) => return Err(Failure::usage(why.to_string())),
@@ -284,17 +293,18 @@ impl ConnectionSettings {
         })
     }
 
-    /// Makes an advised command go to this cluster, and not to the default one.
+    /// Appends the connection options to a suggested command, so that it reaches this cluster and
+    /// not the default one.
     pub(in crate::client) fn aim(&self, command: Advice) -> Advice {
         command.and([self.given_options.clone()])
     }
 
-    /// Like `aim`, for a server's sentence that ends with a command.
+    /// Like `aim`, for a message from the server that ends with a command.
     pub(in crate::client) fn aim_sentence(&self, sentence: &str) -> String {
         format!("{sentence} {}", self.given_options).trim_end().to_owned()
     }
 
-    /// Reads the password's file again, and returns whether it has another password now.
+    /// Reads the password file again, and returns whether the password has changed.
     pub(super) fn renew_password(&mut self) -> bool {
         let (Some((_, old)), Some(path)) = (&mut self.user, &self.password_file) else {
             return false;

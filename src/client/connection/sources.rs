@@ -1,4 +1,5 @@
-//! Reads settings from the environment and the configuration file.
+//! Reads the client's connection options from the environment and the configuration file, and
+//! merges them with those of the command line.
 //!
 //! | variable          | holds                                           |
 //! |-------------------|-------------------------------------------------|
@@ -9,8 +10,8 @@
 //! | QUORLITE_CONFIG   | the configuration file; empty for none          |
 //!
 //! The file holds one connection option per line, in command-line syntax. Paths are relative to the
-//! file. If it sets `--host`, its credentials are meant only for the hosts that it names. It
-//! may also hold `--placeholder`, for `sqlite3`.
+//! file. If the file sets `--host`, its credentials are sent only to the hosts that it lists. It
+//! may also hold `--placeholder`, for the command `sqlite3`.
 
 use std::env::{self, VarError};
 use std::io;
@@ -36,7 +37,7 @@ const SYSTEM_FILE: &str = "/etc/quorlite/config";
 /// The file that `quorlited init` or `join` writes for the packaged service.
 const SERVICE_FILE: &str = "/var/lib/quorlite/client.conf";
 
-/// Group and others may read.
+/// The mode bits that let the group or others read a file.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
 /// One line of the file.
@@ -49,7 +50,8 @@ struct ConfigLine {
     placeholder: Option<PathBuf>,
 }
 
-/// Fills in the options that the command line did not set. Also returns who may get the password.
+/// Fills in the options that the command line did not set. Also returns the hosts to which the
+/// password may be sent.
 pub(super) fn complete(
     given: ConnectionArguments,
     terminal: Terminal,
@@ -75,7 +77,8 @@ fn merge(
         (file.user, file.password_file) = (None, None);
     }
     if environment.names_node() && !given.names_node() {
-        // A variable sets the whole address. Missing parts take the defaults.
+        // An environment variable sets the whole address. Missing parts get the defaults, and not
+        // the file's values.
         (file.host, file.port, file.scheme) = (None, None, None);
     }
     let has_secret =
@@ -94,7 +97,7 @@ fn password_scope_of(file: &ConnectionArguments) -> PasswordScope {
     PasswordScope::Only(others.chain([named.as_str()]).map(str::to_owned).collect())
 }
 
-/// Whether a variable may have chosen the node.
+/// Whether an environment variable may have selected the node.
 pub(super) fn has_node_variable() -> bool {
     let names = ["QUORLITE_HOST", "RQLITE_HOST", "QUORLITE_CONFIG"];
     names.into_iter().filter_map(env::var_os).any(|value| !value.is_empty())
@@ -139,7 +142,7 @@ fn from_file(terminal: Terminal) -> Result<ConnectionArguments, Failure> {
     Ok(found)
 }
 
-/// The value of `--placeholder` in the file, and the file's own path.
+/// Returns the value of `--placeholder` in the configuration file, and the path of that file.
 pub(in crate::client) fn placeholder_in_file() -> Result<Option<(PathBuf, PathBuf)>, Failure> {
     let Some((text, path)) = read_file()? else { return Ok(None) };
     let path = std::path::absolute(&path).unwrap_or(path);
@@ -147,7 +150,8 @@ pub(in crate::client) fn placeholder_in_file() -> Result<Option<(PathBuf, PathBu
 }
 
 fn read_file() -> Result<Option<(String, PathBuf)>, Failure> {
-    /// A pipe can be read only once.
+    /// Caches the text and path of a configuration that came from a pipe, which can be read only
+    /// once.
     static OF_PIPE: OnceLock<(String, PathBuf)> = OnceLock::new();
     let named = env::var_os("QUORLITE_CONFIG");
     let is_named = named.is_some();
@@ -174,19 +178,20 @@ fn read_file() -> Result<Option<(String, PathBuf)>, Failure> {
     Ok(None)
 }
 
-/// Returns the paths of the user's, the system's and the service's file. The first that exists is used.
+/// Returns the paths of the user's, the system's and the service's configuration file. The first
+/// that exists is used.
 fn usual_files() -> Vec<PathBuf> {
     let of_user = env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
         .or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".config")));
     let of_user = of_user.map(|folder| folder.join("quorlite").join("config"));
-    // Other users cannot even see whether it exists.
+    // Skip the file unless it is visible, because other users cannot even check whether it exists.
     let of_service = Some(PathBuf::from(SERVICE_FILE)).filter(|path| path.exists());
     of_user.into_iter().chain([PathBuf::from(SYSTEM_FILE)]).chain(of_service).collect()
 }
 
-/// Tells how to reach a node that has refused plain HTTP at `url`.
+/// Returns advice on how to reach a node that has refused plain HTTP at `url`.
 pub(super) fn https_advice(url: &Uri) -> String {
     let is_local = matches!(url.host(), Some("localhost" | "127.0.0.1" | "[::1]"));
     if is_local && fs::metadata(SERVICE_FILE).is_err_and(|error| is_denied(&error)) {

@@ -114,7 +114,7 @@ fn what_changes_something_takes_a_connection_of_its_own() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = listener.local_addr().unwrap().to_string();
     let server = os::spawn("server", move || {
-        // Each connection stays open, and has one answer.
+        // Each connection gets one response, and then stays open.
         let mut open = Vec::new();
         for stream in listener.incoming().take(2).map_while(Result::ok) {
             (&stream).write_all(ANSWER).expect("it listens");
@@ -147,7 +147,7 @@ fn echo() -> String {
         }
         stream.write_all(&answer).unwrap();
         drop(stream);
-        // Hang up on later requests, but keep the port from other tests.
+        // Close later connections, but stay bound so that no other test gets this port.
         listener.incoming().for_each(drop);
     };
     drop(os::spawn("server", serve).unwrap());

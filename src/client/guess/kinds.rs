@@ -1,4 +1,7 @@
-//! Recognises the kinds of words that the rules name, such as SQL, a file of rows or a time.
+//! Classifies the words of a command line for the rewrite rules in `guess::rules`.
+//!
+//! A placeholder in a rule, such as `{sql}` or `{time}`, matches only words of that kind. Some
+//! kinds also convert the word: `seconds`, for example, turns `30` into `30s`.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -14,10 +17,10 @@ use crate::util::guess::BREAK;
 use crate::util::target_url;
 use crate::{duration, os};
 
-/// Endings that say how a file is packed, and not what it holds.
+/// File extensions that indicate compression or encryption, and not the content.
 const PACKED: [&str; 3] = ["age", "gz", "zst"];
 
-/// What other servers call a set of permissions.
+/// The role names of other database servers, and the equivalent permissions.
 const ROLES: [(&str, &str); 3] = [
     ("read ro readonly read-only reader select", "query"),
     ("write rw readwrite read-write read,write writer", "query,execute"),
@@ -30,7 +33,8 @@ const SCHEDULES: [(&str, &str); 3] = [
     ("weekly @weekly", "0 3 * * 0"),
 ];
 
-/// Returns what `{kind}` stands for, if the word is of that kind.
+/// Returns the value of the placeholder `{kind}` for `word`, or `None` if the word is not of that
+/// kind.
 pub(super) fn read(kind: &str, word: &str) -> Option<String> {
     let is_among = |names: &str, word: &str| names.split(' ').any(|name| name == word);
     let ends_with = |endings| ending(word).is_some_and(|it| is_among(endings, it));
@@ -39,7 +43,7 @@ pub(super) fn read(kind: &str, word: &str) -> Option<String> {
         "sql" => is_sql(word),
         "read" => is_sql(word) && is_read(word),
         "db" => is_path && ends_with("db db3 sqlite sqlite3 bak"),
-        // The shell's `>` would empty a database.
+        // Exclude database files, because the shell's `>` would truncate them.
         "text" => read("db", word).is_none(),
         "script" => is_path && ends_with("sql"),
         "rows" => is_path && ends_with("csv tsv json jsonl"),
@@ -62,7 +66,7 @@ pub(super) fn read(kind: &str, word: &str) -> Option<String> {
     fits.then(|| word.to_owned())
 }
 
-/// Reads the kinds that change the word.
+/// Handles the kinds whose value differs from the word.
 fn convert(kind: &str, word: &str) -> Option<String> {
     let path = Path::new(word);
     match kind {
@@ -95,6 +99,7 @@ fn look_up(table: &[(&str, &str)], word: &str) -> Option<String> {
     table.iter().find(|(names, _)| is_named(names)).map(|(_, meaning)| (*meaning).to_owned())
 }
 
+/// Returns the file's extension, ignoring those in `PACKED`.
 fn ending(word: &str) -> Option<&str> {
     let name = Path::new(word).file_name()?.to_str()?;
     name.split_once('.')?.1.rsplit('.').find(|ending| !PACKED.contains(ending))
@@ -110,7 +115,8 @@ fn is_sql(word: &str) -> bool {
         && !matches!(StatementClass::of(word), StatementClass::Unknown | StatementClass::Blank)
 }
 
-/// Whether all statements only read. A semicolon in a text makes it a write, which prints rows too.
+/// Whether all statements only read. A semicolon inside a string can make a read look like a write.
+/// That is harmless, because the command for writes prints rows too.
 fn is_read(sql: &str) -> bool {
     sql.split(';').filter(|it| !it.trim().is_empty()).all(|statement| {
         let class = StatementClass::of(statement);
@@ -138,7 +144,8 @@ fn words(word: &str) -> Option<String> {
     (dotted.is_some() || (is_phrase && all != word)).then_some(all)
 }
 
-/// Makes a parameter of a target's URL from a word, a time of day, a duration or a line of cron.
+/// Converts a word such as `nightly`, a time of day, a duration or a cron expression into a
+/// parameter of a backup target's URL.
 fn schedule(word: &str) -> Option<String> {
     if word.starts_with("schedule=") || word.starts_with("interval=") {
         return Some(word.to_owned());

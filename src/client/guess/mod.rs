@@ -1,11 +1,13 @@
-//! The command line of the client that a wrong one probably means.
+//! Suggests the command that a wrong client command line probably meant.
 //!
-//! A hint is printed and never run, so it adds no name that must keep working. It keeps the user's
-//! arguments and connection options, but no password.
+//! `util::guess` rewrites the line by the table in `rules`. A rewritten line becomes a *hint* only
+//! if the client's parser accepts it. Hints are printed and never run, so they add no command names
+//! that must stay supported. A hint keeps the user's arguments and connection options, but never a
+//! password.
 //!
 //! | file  | purpose                                |
 //! |-------|----------------------------------------|
-//! | rules | the table of wrong guesses             |
+//! | rules | the table of rewrite rules             |
 //! | kinds | recognises SQL, files, hosts and times |
 
 mod kinds;
@@ -24,7 +26,7 @@ use crate::util::advice::advice;
 use crate::util::guess::{self, BREAK, CommandLine, Hint, Program};
 use crate::{config, manual};
 
-/// First words that are meant for the server.
+/// First words that show that the user meant to run the server, `quorlited`.
 const OF_SERVER: [&str; 12] = [
     "start",
     "serve",
@@ -40,6 +42,7 @@ const OF_SERVER: [&str; 12] = [
     "adopt",
 ];
 
+/// Describes the client's commands and options to the rewrite engine.
 struct Client(Command);
 
 impl Program for Client {
@@ -71,7 +74,7 @@ impl Program for Client {
             "page" => is_command || is_page(word),
             "unknown" => !is_command && !is_page(word),
             "misspelt" if is_command => false,
-            // As in list-backups or user:add.
+            // Splits a compound such as `list-backups` or `user:add` into two words.
             "misspelt"
                 if word.contains(['-', ':', '_']) && !word.contains(['/', '.', '@', ' ']) =>
             {
@@ -95,12 +98,14 @@ pub(crate) fn is_command(word: &str) -> bool {
     arguments::definition().find_subcommand(word).is_some()
 }
 
-/// The commands of the client that these arguments of the server may mean.
+/// Returns the client commands that these arguments, which were given to the server, may have
+/// meant.
 pub(crate) fn for_server(given: &[String]) -> Vec<Hint> {
     hints_of(given, rewrite(given).into_iter().filter(|line| !line.words.is_empty()).collect())
 }
 
-/// The commands to try after a line that was parsed. `given` starts with the program's name.
+/// Returns suggestions for a command line that was valid, but may not mean what the user intended.
+/// `given` starts with the program name.
 pub(super) fn after_parsed(given: &[OsString]) -> Option<String> {
     let given = words(given)?;
     let mut lines = rewrite(&given);
@@ -108,12 +113,13 @@ pub(super) fn after_parsed(given: &[OsString]) -> Option<String> {
     guess::text(&hints_of(&given, lines))
 }
 
-/// The commands to try after a line that was refused.
+/// Returns suggestions for a command line that the parser rejected.
 pub(super) fn after_refused(given: &[OsString]) -> Option<String> {
     guess::text(&hints(&words(given)?))
 }
 
-/// The commands to try if `-h` was meant as in `-h HOST` or `-header`, and not as a call for help.
+/// Returns suggestions if `-h` was meant as in `-h HOST` or `-header`, and not as a request for
+/// help.
 pub(super) fn after_short_help(given: &[OsString]) -> Option<String> {
     let words = words(given)?;
     let is_host = |word: &str| kinds::read("host", word).is_some();
@@ -125,7 +131,8 @@ pub(super) fn after_short_help(given: &[OsString]) -> Option<String> {
     is_misread.then(|| guess::text(&hints(&words)))?
 }
 
-/// The examples of the command that was probably meant, or else the commands of daily life.
+/// Returns the examples of the command that was probably meant, or else a list of the most common
+/// commands.
 pub(super) fn examples(given: &[OsString]) -> String {
     let lines = words(given).map(|words| rewrite(&words)).unwrap_or_default();
     let program = arguments::definition();
@@ -140,7 +147,8 @@ pub(super) fn examples(given: &[OsString]) -> String {
     format!("Examples:\n{}All options: {more}", examples.collect::<String>())
 }
 
-/// The words after the program's name. The command line of `sqlite3` has rules of its own.
+/// Returns the words after the program name. Returns `None` if one is not UTF-8, or for the command
+/// `sqlite3`, whose command line follows different rules.
 fn words(given: &[OsString]) -> Option<Vec<String>> {
     let words: Option<Vec<&str>> = given.iter().map(|word| word.to_str()).collect();
     let words = words
@@ -161,7 +169,8 @@ fn hints(given: &[String]) -> Vec<Hint> {
 
 fn hints_of(given: &[String], lines: Vec<CommandLine>) -> Vec<Hint> {
     let of_line = |mut line: CommandLine| {
-        // The user has agreed to the command that was typed, and not to one that is guessed.
+        // Drop `--yes`, because the user has confirmed the command that was typed, and not the
+        // guessed one.
         if !given.iter().any(|word| word == line.command()) {
             line.options.retain(|option| !["-y", "--yes"].contains(&option.name.as_str()));
         }
@@ -170,7 +179,8 @@ fn hints_of(given: &[String], lines: Vec<CommandLine>) -> Vec<Hint> {
     lines.into_iter().filter_map(of_line).collect()
 }
 
-/// Writes a line without its passwords, if the client accepts it.
+/// Formats a line as a hint, with its passwords masked. Returns `None` if the client would reject
+/// the line.
 fn hint(mut line: CommandLine) -> Option<Hint> {
     let into = line.options.iter().position(|option| option.name == "->");
     let file = into.and_then(|at| line.options.remove(at).value);
@@ -195,7 +205,7 @@ fn hint(mut line: CommandLine) -> Option<Hint> {
     Some(hint)
 }
 
-/// Says what a command replaces, because the user may have meant to add something.
+/// Returns a warning for a command that replaces data, because the user may have meant to add data.
 fn warning(line: &CommandLine) -> Option<&'static str> {
     let has = |names: &[&str]| line.options.iter().any(|it| names.contains(&it.name.as_str()));
     let loads = ["restore", "boot", "undo"].contains(&line.command());
@@ -208,14 +218,15 @@ fn warning(line: &CommandLine) -> Option<&'static str> {
     }
 }
 
-/// The server's command line, if `settings set` names one of its flags and no setting.
+/// Suggests a command line for the server if the name after `settings set` is one of the server's
+/// flags and not a cluster setting.
 fn flag_of_server(line: &CommandLine) -> Option<Hint> {
     let [command, action, name, _] = line.words.as_slice() else { return None };
     let is_setting = Setting::ALL.iter().any(|it| it.name == name);
     if command != "settings" || action != "set" || is_setting {
         return None;
     }
-    // The value may be a secret.
+    // Leave the value out of the hint, because it may be a secret.
     let mut hint = config::guess::flag_named(name)?;
     hint.note("That is no setting of the cluster, but a flag of each node.");
     Some(hint)

@@ -1,7 +1,10 @@
-//! What users of other tools type, and the command for it. `util::guess` explains the form.
+//! The table that maps what users of other tools type to the equivalent client command.
+//! `client::guess` uses it to print a hint after a wrong command line.
 //!
-//! A rule must not fit a line that works. Its command may be one that a later step rewrites again,
-//! such as `backups schedule`. The option `->` stands for the shell's `>`.
+//! Each rule has the form `PATTERN => COMMAND # NOTE`; `util::guess` describes the syntax, and
+//! `guess::kinds` the placeholders in braces. A rule must not match a command line that already
+//! works. Its result may be a line that a later step rewrites again, such as `backups schedule`.
+//! The pseudo-option `->` represents the shell's `>`.
 
 pub(super) const RULES: &str = r#"
 Options of the connection.

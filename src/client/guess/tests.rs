@@ -1,8 +1,8 @@
-//! Wrong lines with their hints, and checks of the whole table.
+//! Tests the hints for sample wrong command lines, and checks the whole table of rules.
 
 use super::*;
 
-/// Splits at the blanks outside of single quotes.
+/// Splits a line at the spaces outside single quotes.
 fn split(line: &str) -> Vec<String> {
     let outside = |part: &str| part.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     let parts = line.split('\'').enumerate();
@@ -99,7 +99,7 @@ fn no_hint_holds_a_password() {
     }
 }
 
-/// Only an accepted line becomes a hint, so this also parses the command of each rule.
+/// Only a line that the parser accepts becomes a hint, so this also checks each rule's command.
 #[test]
 fn every_rule_leads_to_a_hint() {
     let sample = |kind: &str| match kind {
@@ -125,7 +125,7 @@ fn every_rule_leads_to_a_hint() {
         "number" | "any" | "other" | "rest" => "7",
         _ => "t",
     };
-    // A rule may stand for a part of a line.
+    // A rule may match only part of a line, so try each sample in several contexts.
     let surroundings = [
         ("", ""),
         ("", "t"),

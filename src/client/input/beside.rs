@@ -1,6 +1,9 @@
-//! Compares a backup with the files beside it: its sidecar, a catalogue, a WAL or a journal.
+//! Compares a local backup with its companion files before the backup is loaded or queried.
 //!
-//! A server never sees those files. So it cannot notice a changed value or a missing transaction.
+//! The sidecar (the metadata file that the client writes with a backup) and the catalogue (the list
+//! of scheduled backups in a directory) hold checksums. A leftover WAL or journal shows that the
+//! database file is incomplete. A server never sees these files, so only the client can detect a
+//! changed value or a missing transaction.
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +15,14 @@ use crate::client::terminal::{Terminal, warn};
 use crate::db::inventory;
 use crate::restore::RecordedChecksum;
 
-/// The file that a symbolic link leads to, or else `path` as the user has written it.
+/// Returns the file that a symbolic link points to, or else `path` as the user wrote it.
 fn followed(path: &Path) -> PathBuf {
     let real = if path.is_symlink() { path.canonicalize().ok() } else { None };
     real.unwrap_or_else(|| path.to_owned())
 }
 
-/// The name of the backup that has the sidecar. A link such as `latest.db` seldom has its own.
+/// Returns the path under which to look for the sidecar: `path` if it has one, and otherwise the
+/// file that it links to. A link such as `latest.db` seldom has its own sidecar.
 pub(in crate::client) fn described(path: &Path) -> PathBuf {
     if Sidecar::read(path).is_some() { path.to_owned() } else { followed(path) }
 }
@@ -55,7 +59,8 @@ pub(super) fn check_sidecar(
 
 /// Warns of a backup that differs from its sidecar if `rule` allows that, and fails otherwise.
 fn accept_change(backup: &Path, rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
-    // Nobody can be expected to remove a sidecar that they cannot see.
+    // Always allow edits if the sidecar is hidden, because the user cannot be expected to remove
+    // it.
     let allows_edits = rule != FilesBeside::Compare || !sidecar::is_visible(backup);
     if allows_edits && sidecar::was_edited(backup) {
         let (name, place) = (backup.display(), sidecar::name_in_messages(backup));
@@ -76,7 +81,8 @@ fn warn_or_fail(rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
     Ok(())
 }
 
-/// For SQL that runs as a script. People edit dumps for that, so a change is no failure.
+/// Warns if a dump that runs as a script differs from its sidecar. Users often edit dumps for that
+/// purpose, so a change is not a failure.
 pub(in crate::client) fn warn_of_changed_dump(path: &Path, terminal: Terminal) {
     if path != Path::new("-") && path.is_file() {
         // The script itself reports a file that cannot be read.
@@ -84,7 +90,7 @@ pub(in crate::client) fn warn_of_changed_dump(path: &Path, terminal: Terminal) {
     }
 }
 
-/// Fails if a scheduled backup does not match the catalogue in its folder.
+/// Fails if a scheduled backup does not match the catalogue in its directory.
 pub(super) fn check_catalogue(
     path: &Path,
     rule: FilesBeside,

@@ -1,12 +1,17 @@
-//! The one way from a backup on this machine to its contents.
+//! The single entry point for reading a backup that is on the client's machine.
 //!
-//! An upload and a local database are made only from a [`CheckedInput`]. Its constructor does all
-//! that a server cannot do. `inspect` has the checks of the contents, which the server repeats.
+//! Uploads and local databases can be made only from a [`CheckedInput`], so no command can skip its
+//! checks. The constructor does everything that a server cannot do: it compares the backup with its
+//! *companion files*, reads the backup's ancestry, and decrypts it. Companion files are the sidecar
+//! (the metadata file `FILE.json`), the catalogue (the list of scheduled backups in that
+//! directory), and a leftover WAL or journal.
 //!
-//! | file     | purpose                                    |
-//! |----------|--------------------------------------------|
-//! | `raw`    | a file or a stream that is not checked yet |
-//! | `beside` | compares a file with the files beside it   |
+//! The contents themselves are checked by `client::inspect`, and again by the server.
+//!
+//! | file         | purpose                                    |
+//! |--------------|--------------------------------------------|
+//! | `raw`        | a file or a stream that is not checked yet |
+//! | `companions` | compares a backup with its companion files |
 
 mod beside;
 mod raw;
@@ -31,21 +36,22 @@ pub(super) use raw::RawInput;
 /// How every SQLite file begins.
 pub(super) const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 
-/// Whether a file must agree with the files beside it.
+/// How strictly a backup must agree with its companion files.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FilesBeside {
     /// Any difference is a failure.
     Compare,
-    /// A file that was edited after it was taken causes only a warning. For `.restore` and `.boot`,
-    /// whose scripts often correct a backup before they load it.
+    /// A backup that was edited after it was taken causes only a warning. For `.restore` and
+    /// `.boot`, whose scripts often correct a backup before they load it.
     AllowEdits,
     /// A wrong checksum causes only a warning. For a query, which changes nothing.
     Warn,
-    /// For `--no-verify`, and for single pages that a node proves by its own checksums.
+    /// No comparison. For `--no-verify`, and for single pages that a node verifies with its own
+    /// checksums.
     Ignore,
 }
 
-/// A backup in clear that agrees with all that was recorded of it.
+/// An unencrypted backup that has passed the comparison with its companion files.
 pub(super) struct CheckedInput {
     /// The name used in messages.
     pub(super) name: String,
@@ -53,9 +59,9 @@ pub(super) struct CheckedInput {
     pub(super) was_encrypted: bool,
     /// The sidecar that the file matches.
     pub(super) sidecar: Option<Sidecar>,
-    /// The stored states that it descends from. Each upload names them.
+    /// The earlier database states that the backup descends from. Sent with each upload.
     pub(super) origin: Lineage,
-    /// Whether the settings that follow its rows turn foreign keys on.
+    /// Whether the settings that are applied after the backup's rows enable foreign keys.
     pub(super) brings_foreign_keys: bool,
     content: RawInput,
     /// Set if `content` is a temporary file.
@@ -68,8 +74,8 @@ impl CheckedInput {
         Self::new(RawInput::of(path)?, FilesBeside::Compare, session)
     }
 
-    /// Compares the files beside it, reads the ancestry, and decrypts. Of a mirror it copies one
-    /// state.
+    /// Compares the backup with its companion files, reads its ancestry, and decrypts it. For a
+    /// mirror (a file that `quorlite mirror` keeps updating), takes a consistent copy instead.
     pub(super) fn new(
         raw: RawInput,
         beside: FilesBeside,
@@ -90,9 +96,9 @@ impl CheckedInput {
         }
         let start = input.start(encrypt::START_BYTES as u64).map_err(|it| input.unreadable(&it))?;
         input.was_encrypted = encrypt::is_encrypted(&start);
-        // Without a key, the failure need not wait until a large file is hashed.
+        // Without a key decryption will fail anyway, so do not spend time hashing a large file.
         let lacks_key = input.was_encrypted && session.identities()?.is_empty();
-        // This comes first, because a changed header would look like a wrong key.
+        // Compare before decrypting, because a damaged header would look like a wrong key.
         if beside != FilesBeside::Ignore && !lacks_key {
             input.sidecar = input.compare(&start, beside, session)?;
         }
@@ -124,7 +130,8 @@ impl CheckedInput {
         Ok(sidecar)
     }
 
-    /// The same backup in a form that was made from it, such as a delta or a reindexed copy.
+    /// Returns the same backup with its content replaced by a derived file, such as a delta or a
+    /// reindexed copy.
     pub(super) fn with_content(&self, copy: TempPath) -> Result<Self, Failure> {
         Ok(Self {
             name: self.name.clone(),
@@ -147,12 +154,12 @@ impl CheckedInput {
         self.with_content(copy)
     }
 
-    /// `None` for a stream.
+    /// Returns the path of the content, or `None` for a stream.
     pub(super) fn path(&self) -> Option<&Path> {
         self.content.path()
     }
 
-    /// Hands over the file at [`Self::path`], if it is temporary.
+    /// Returns ownership of the file at [`Self::path`], if that file is temporary.
     pub(super) fn into_copy(self) -> Option<TempPath> {
         self.copy
     }
@@ -184,7 +191,8 @@ impl CheckedInput {
     }
 }
 
-/// Copies a mirror, which may change at any time and has pages in its WAL. `None` for other files.
+/// Takes a consistent copy of a mirror, which may change at any time and has pages in its WAL.
+/// Returns `None` if `path` is not a mirror.
 fn copy_of_mirror(path: &Path) -> Result<Option<TempPath>, Failure> {
     let is_mirror = |real: &PathBuf| {
         [mirror::LOCK_ENDING, "-wal"].iter().all(|ending| mirror::beside(real, ending).exists())

@@ -1,4 +1,6 @@
-//! A file, or a stream that can be read only once. Only `CheckedInput` gets at its bytes.
+//! An unchecked input of a command: a file, or a stream that can be read only once.
+//!
+//! Only `CheckedInput` can read its bytes, so that no command uses a backup without checking it.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -11,7 +13,7 @@ use crate::client::inspect::{self, InodeStamp};
 use crate::os::fs::File;
 use crate::util::streams;
 
-/// A file, or a stream.
+/// A file or a stream that has been opened, but not checked.
 pub(in crate::client) struct RawInput {
     /// The name used in messages.
     pub(super) name: String,
@@ -20,8 +22,8 @@ pub(in crate::client) struct RawInput {
 }
 
 enum InputContent {
-    /// The stamp ensures that the file sent is the file verified. The file is held open so
-    /// that its inode number is not reused.
+    /// The stamp ensures that the file that is sent is the file that was verified. The file is held
+    /// open so that its inode number is not reused.
     File { path: PathBuf, _file: File, stamp: InodeStamp },
     /// Standard input or a named pipe.
     Stream(Stream),
@@ -71,7 +73,7 @@ impl RawInput {
         RawInput { name, is_stdin, content: InputContent::Stream(stream) }
     }
 
-    /// `None` for a stream.
+    /// Returns the path of the file, or `None` for a stream.
     pub(super) fn path(&self) -> Option<&Path> {
         if let InputContent::File { path, .. } = &self.content { Some(path) } else { None }
     }

@@ -1,7 +1,8 @@
 //! Reads and runs files of statements and dot-commands, for `script`, `sqlite3` and the shell.
 //!
-//! They share the reading, the loop, nested files and the session. A [`Dialect`] adds what differs:
-//! its dot-commands, its output, when it sends, and what follows an error.
+//! These three share the reader, the main loop, the handling of nested files and the session. A
+//! [`Dialect`] supplies what differs between them: the dot-commands, the output, when statements
+//! are sent, and what happens after an error.
 
 mod reader;
 
@@ -19,33 +20,36 @@ pub(super) use reader::{InputItem, ItemKind, Syntax, unreadable};
 /// Maximum nesting of `.read`, which stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
 
+/// The behaviour that is specific to `script`, `sqlite3` or the shell.
 pub(super) trait Dialect {
-    /// The input that is running.
+    /// Returns the input that is currently running.
     fn input(&mut self) -> &mut Input;
 
-    /// Runs an item, or keeps it for a later request. A failure ends all inputs.
+    /// Runs an item, or buffers it for a later request. A failure ends this input and all enclosing
+    /// ones.
     fn run_item(&mut self, item: InputItem) -> Result<(), Failure>;
 
-    /// Runs and prints what must not wait for more input.
+    /// Runs and prints the buffered items that must not wait for more input. Called before a read
+    /// that may block, and at the end of the input.
     fn catch_up(&mut self) -> Result<(), Failure>;
 }
 
 type InputItems = Box<dyn Iterator<Item = Result<InputItem, Failure>>>;
 
-/// The rest of a file, a pipe or a text.
+/// The items that remain to be read from a file, a pipe or a string.
 #[derive(Default)]
 pub(super) struct Input {
     /// The name used in messages.
     pub(super) name: String,
-    /// How many `.read` commands lead to it.
+    /// The number of enclosing `.read` commands.
     pub(super) depth: usize,
-    /// Whether it has passed [`Input::check_rest`].
+    /// Whether the input has passed [`Input::check_rest`].
     pub(super) is_checked: bool,
     items: Option<InputItems>,
 }
 
 impl Input {
-    /// `may_wait` tells whether a read would have to wait for a writer now.
+    /// Creates an input from a reader. `may_wait` returns whether a read would block right now.
     pub(super) fn new(
         name: &str,
         source: Box<dyn Read>,
@@ -59,7 +63,7 @@ impl Input {
         Input { name: name.to_owned(), items: Some(items), ..Input::default() }
     }
 
-    /// Makes it a file that `outer` reads.
+    /// Marks this input as a file that `outer` includes. Fails if the nesting is too deep.
     pub(super) fn inside(self, outer: &Input) -> Result<Input, Failure> {
         if outer.depth == READ_DEPTH_MAX {
             return Err(Failure::usage(format!("{}: .read is nested too deeply", self.name)));
@@ -67,7 +71,8 @@ impl Input {
         Ok(Input { depth: outer.depth + 1, ..self })
     }
 
-    /// Makes it an input of SQL alone. As in a load, the settings of `sqlite3` are skipped.
+    /// Restricts this input to SQL. Dot-commands that only configure the `sqlite3` shell are
+    /// skipped, as when a dump is loaded, and all others are errors.
     pub(super) fn without_commands(self) -> Input {
         let name = self.name.clone();
         let items = self.items.into_iter().flatten().filter_map(move |item| match item {
@@ -85,7 +90,8 @@ impl Input {
         self.items = None;
     }
 
-    /// Shows `check` all statements that are still to come, before any of them runs.
+    /// Calls `check` on all remaining statements before any of them runs. The items are buffered in
+    /// a spool (a temporary file), so that they can be read again.
     pub(super) fn check_rest(
         &mut self,
         check: &mut dyn FnMut(&InputStatement) -> Result<(), Failure>,

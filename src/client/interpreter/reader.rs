@@ -1,4 +1,8 @@
-//! Splits an input into statements and dot-commands, holding one statement at a time.
+//! Splits a script or the shell's input into SQL statements and dot-commands, with their line
+//! numbers.
+//!
+//! Only one statement is held in memory at a time. Before a read that may block, the reader yields
+//! a `Pause` item, so that the caller can first send and print what it has buffered.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -8,36 +12,36 @@ use crate::client::statement_limit;
 use crate::db::scan::first_word;
 use crate::db::splitter::{self, Splitter, count_lines};
 
-/// Larger than a chunk of [`SqlText`], so that no pending line stays hidden in its buffer. A longer
-/// line of SQL is taken in parts.
+/// The size of the read buffer. It is larger than a chunk of [`SqlText`], so that no pending line
+/// stays hidden in that reader's own buffer. A longer line of SQL is processed in parts.
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// What counts as a command between statements.
+/// The rules by which a dot-command is recognised between statements.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::client) enum Syntax {
-    /// A dot, also behind a statement.
+    /// A dot begins a command, even after a statement on the same line.
     Script,
-    /// A line that begins with a dot after any blanks, or is `quit` or `exit`.
+    /// A command is a line that begins with a dot after any spaces, or is `quit` or `exit`.
     Shell,
-    /// A dot in the first column. A `#` there begins a comment. A line `go` or `/` is a semicolon,
-    /// and CR LF is LF even in quotes.
+    /// A dot in the first column begins a command, and a `#` there begins a comment. A line with
+    /// only `go` or `/` counts as a semicolon, and CR LF becomes LF even in quotes.
     Sqlite3,
 }
 
 pub(in crate::client) struct InputItem {
     pub(in crate::client) kind: ItemKind,
     pub(in crate::client) text: String,
-    /// The line of its first word.
+    /// The line number of the item's first word.
     pub(in crate::client) line: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(in crate::client) enum ItemKind {
     Statement,
-    /// A statement that begins on the line where the last one ends.
+    /// A statement that begins on the line where the previous one ends.
     Joined,
     Command,
-    /// The next read may wait, and the writer may be waiting for results.
+    /// The next read may block, and the process that writes the input may be waiting for results.
     Pause,
 }
 
@@ -51,13 +55,14 @@ pub(super) struct InputReader {
     splitter: Splitter,
     /// The current line, or a part of it.
     line: Vec<u8>,
-    /// How much of `line` is split. `None` while it is being read.
+    /// How many bytes of `line` have been split into items. `None` while `line` is still being
+    /// read.
     at: Option<usize>,
     starts_line: bool,
-    /// The statement so far, and the number of the line where that text starts.
+    /// The statement read so far. `number` is the line on which this text starts.
     text: Vec<u8>,
     number: u64,
-    /// The line where the last statement has ended.
+    /// The line on which the previous statement ended.
     last_end: u64,
 }
 
@@ -124,7 +129,8 @@ impl InputReader {
         }
     }
 
-    /// Reads once, and releases `line` for splitting if there is enough of it.
+    /// Reads once, and makes `line` available for splitting if it is complete, ends with a
+    /// semicolon, or is very long.
     fn read_more(&mut self) -> io::Result<()> {
         let buffer = self.source.fill_buf()?;
         let end = memchr::memchr(b'\n', buffer);
@@ -146,7 +152,7 @@ impl InputReader {
         Ok(())
     }
 
-    /// The line ends before the statement so far.
+    /// Counts the line breaks in the whitespace before the current statement.
     fn blank_lines(&self) -> u64 {
         count_lines(&self.text[..self.text.len() - self.text.trim_ascii_start().len()])
     }

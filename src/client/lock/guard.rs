@@ -1,8 +1,14 @@
-//! The guard: a second process that runs the command, and ends it when the lease does.
+//! The guard: a second process that runs the command of `quorlite lock`, and kills it when the
+//! lock's lease expires.
 //!
-//! It makes no request, so nothing delays it. It has a process group and a name of its own, so it
-//! outlives a client that is killed or stopped. The client sends it numbers of eight bytes: a
-//! signal to pass on as a negative one, or else the lease's new end in milliseconds of uptime.
+//! The command must not outlive the lease even if the client hangs or dies. The guard therefore
+//! sends no network requests that could delay it, and has its own process group and name, so that
+//! it survives when the client is killed or stopped.
+//!
+//! The client sends the guard 8-byte integers over a socket pair. A negative number is a signal to
+//! forward to the command; any other is the new end of the lease, in milliseconds of system uptime.
+//! The guard sends back one byte if it has killed the command, and otherwise exits with the
+//! command's status.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -23,16 +29,17 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use crate::client::{interrupt, terminal};
 use crate::os::{self, process_tree};
 
-/// The guard's first argument.
+/// The first argument that makes the program run as a guard.
 pub(in crate::client) const GUARD: &str = "--guard-a-lock";
 
 const FORWARDED_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-/// The guard reads the clock at least this often, because its timer stands still in a suspend.
+/// The guard reads the clock at least this often, because its timer does not advance during a
+/// suspend.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A shell's statuses: the command cannot run, is not found, or was ended by the signal added to
-/// it.
+/// Exit statuses as in a shell: the command cannot be run, was not found, or was killed by a signal
+/// (whose number is added to `SIGNALLED`).
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 const SIGNALLED: i32 = 128;
@@ -40,13 +47,13 @@ const SIGNALLED: i32 = 128;
 /// The status of a command that has died of SIGINT.
 pub(super) const INTERRUPTED: i32 = SIGNALLED + SIGINT;
 
-/// The client's side.
+/// The client's handle to the guard.
 pub(super) struct GuardProcess {
     process: Child,
     socket: Arc<UnixStream>,
 }
 
-/// How the command has ended. None of its processes is left after `Killed`.
+/// How the command ended. After `Killed`, none of its processes remains.
 pub(super) enum CommandEnd {
     Status(i32),
     Killed,
@@ -57,7 +64,7 @@ fn forwarded_signals() -> impl Iterator<Item = i32> {
 }
 
 fn send_to_guard(mut socket: &UnixStream, number: i64) {
-    // The guard may have ended, which the next read shows.
+    // Ignore errors: the guard may have exited, which the next read detects.
     socket.write_all(&number.to_le_bytes()).ok();
 }
 
@@ -66,7 +73,8 @@ pub(super) fn milliseconds(time: Duration) -> i64 {
 }
 
 impl GuardProcess {
-    /// Starts the command. It gets SIGTERM `grace` before the uptime `end`, and SIGKILL then.
+    /// Starts the guard, which starts the command. The command gets SIGTERM `grace` before the
+    /// uptime `end`, and SIGKILL at `end`.
     pub(super) fn start(
         words: &[OsString],
         variables: [(&str, String); 2],
@@ -84,7 +92,7 @@ impl GuardProcess {
             milliseconds(grace),
         ];
         let mut guard = Command::new("/proc/self/exe");
-        // The server's program knows this name too, for it may be the installed client.
+        // The server binary accepts `GUARD` too, because it may be installed as the client.
         guard.arg0("lock-guard").arg(GUARD).args(numbers.map(|number: i64| number.to_string()));
         let process = guard.args(words).envs(variables).process_group(0).spawn()?;
         let socket = Arc::new(socket);
@@ -101,12 +109,12 @@ impl GuardProcess {
         Ok(Self { process, socket })
     }
 
-    /// Moves the end of the lease, also into the past.
+    /// Sets the uptime at which the lease ends. A time in the past ends the command immediately.
     pub(super) fn set_end(&self, end: Duration) {
         send_to_guard(&self.socket, milliseconds(end));
     }
 
-    /// Waits up to `time` for the command's end.
+    /// Waits up to `time` for the command to end. Returns `None` if it is still running.
     pub(super) fn wait(&mut self, time: Duration) -> Option<CommandEnd> {
         self.socket
             .set_read_timeout(Some(time.clamp(Duration::from_millis(1), LOOK_EVERY)))
@@ -120,7 +128,7 @@ impl GuardProcess {
         if !is_killed && let Some(status) = status {
             return Some(CommandEnd::Status(status));
         }
-        // A guard that was killed has left the command's processes to this one.
+        // If the guard itself was killed, this process has adopted the command's processes.
         process_tree::end_descendants(Duration::ZERO);
         Some(CommandEnd::Killed)
     }
@@ -133,7 +141,7 @@ enum GuardEvent {
     Ended(WaitStatus),
 }
 
-/// Runs the guard. `arguments` are those behind [`GUARD`].
+/// The main function of the guard process. `arguments` are those after [`GUARD`].
 pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     let number = |word: &OsString| word.to_str()?.parse::<u64>().ok();
     let numbers: Option<Vec<u64>> = arguments.iter().take(4).map(number).collect();
@@ -154,9 +162,11 @@ pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     }
 }
 
+/// Runs `command` until it exits, the lease ends or the client is gone. Returns the exit status.
 fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) -> io::Result<i32> {
     let socket = Arc::new(UnixStream::from(process_tree::inherited(socket)?));
-    // A supervisor signals all processes of a service. A handler is not inherited, unlike ignoring.
+    // Survive a supervisor that signals all processes of a service. Install a handler instead of
+    // ignoring the signals, because the command would inherit the ignoring.
     for signal in forwarded_signals() {
         signal_hook::flag::register(signal, Arc::default())?;
     }
@@ -201,7 +211,7 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
             }
             Ok(GuardEvent::Ended(status)) => {
                 let signal = status.terminating_signal().map(|signal| SIGNALLED + signal);
-                // A shell that is ended leaves its commands running.
+                // A shell that dies of a signal leaves its children running.
                 if is_signalled || signal.is_some() {
                     process_tree::end_descendants(end.min(process_tree::uptime() + grace));
                 }

@@ -1,4 +1,5 @@
-//! `locks`: lists the locks that are held or kept.
+//! The `locks` command, which lists the locks of `quorlite lock` that are held, or that are kept
+//! after a run because of `--at-least`.
 
 use std::io::Write as _;
 use std::time::Duration;

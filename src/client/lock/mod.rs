@@ -1,7 +1,14 @@
-//! `lock`: runs a command on one box at a time.
+//! The `lock` command, which runs a command on only one host at a time.
 //!
-//! A holder counts its lease from before it sent the write, and a waiter from after it saw it. Both
-//! count on their own box's steady clock. So the holder's lease always ends first.
+//! A lock is a row in the table `quorlite_locks`, held under a lease. The holder renews the row
+//! after a third of the lease. A waiter may take the lock once it is released, or once the waiter
+//! has seen the row unchanged for a whole lease. If the holder cannot renew in time, a guard
+//! process kills the command. The command also gets a fencing number, which increases with each
+//! acquisition.
+//!
+//! Mutual exclusion does not depend on wall clocks. The holder counts its lease from before it sent
+//! the write, and a waiter counts from after it saw that write. Each uses the monotonic clock of
+//! its own host, so the lease always ends first for the holder.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -26,21 +33,21 @@ use super::{ctrl_c, terminal};
 use crate::duration;
 use crate::os::process_tree::uptime;
 
-/// The shortest lease outlasts an election, and the longest fits the row.
+/// The allowed leases. The shortest outlasts an election, and the longest fits in the lock's row.
 const LEASES: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(2)..=Duration::from_hours(24);
 
-/// Limit on a name, as on a file's.
+/// Maximum length of a lock's name, the same as for a file name.
 const NAME_BYTES_MAX: usize = 255;
 
 /// Pause after a request that has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// How long a holder waits to learn whether the database was restored. It asks every second, so it
-/// has ended its command before a newcomer has waited for the shortest lease.
+/// Timeout of the holder's check whether the database was restored. The holder checks every second,
+/// so it has ended its command before a new holder has waited for the shortest lease.
 const LOOK_MAX: Duration = Duration::from_millis(500);
 
-/// How long a release is tried. The lock is free after its lease anyway.
+/// How long a release is retried. The lock becomes free after its lease anyway.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// Help text below the options.
@@ -94,16 +101,16 @@ enum WaiterAction {
     GiveUp,
 }
 
-/// What a waiter knows beside the row.
+/// The inputs, in addition to the lock's row, from which a waiter decides what to do next.
 #[derive(Clone, Copy)]
 struct LockWaiter {
-    /// The leader's clock.
+    /// The leader's clock, in Unix milliseconds.
     now: i64,
-    /// How long it has seen this row.
+    /// How long the waiter has seen the row unchanged.
     unchanged: Duration,
-    /// Whether it has seen another row before.
+    /// Whether the waiter has seen the row change.
     has_seen_change: bool,
-    /// The rest of `--timeout`.
+    /// The remaining time of `--timeout`.
     left: Duration,
     has_at_least: bool,
     /// Time since this run began.
@@ -112,7 +119,8 @@ struct LockWaiter {
 
 impl LockWaiter {
     fn next_action(self, row: &LockRow) -> WaiterAction {
-        // A run belongs to the period in which it began, however late it reaches the leader.
+        // A run that began during an `--at-least` period gives up, however late it reaches the
+        // leader.
         let began = self.now.saturating_sub(guard::milliseconds(self.waited)).max(0);
         if self.has_at_least && began < row.kept_until {
             return WaiterAction::GiveUp;
@@ -132,27 +140,29 @@ impl LockWaiter {
             return WaiterAction::Wait(until_free.min(self.left));
         }
         // The timeout has passed. But if waiters always gave up now, none would ever get the lock
-        // of a dead holder. The leader's clock is only a hint, so the lease must still run out.
+        // of a dead holder, so keep waiting if the holder seems dead. The leader's clock is only a
+        // hint, so the waiter must still observe a whole lease.
         let age = self.now.saturating_sub(row.renewed);
         let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_change);
         if kept.is_zero() && seems_dead { WaiterAction::Wait(held) } else { WaiterAction::GiveUp }
     }
 }
 
-/// A lock that this run holds. The times are uptimes.
+/// A lock that this process holds. Times are measured as system uptime.
 struct HeldLock {
     claim: LockClaim,
     fence: i64,
-    /// When the last write that has succeeded was sent.
+    /// When the last successful write was sent.
     renewed: Duration,
     /// A renewal has found that the lock no longer belongs to this run.
     is_lost: bool,
-    /// Why the last renewal has failed.
+    /// The error of the last renewal, if it failed.
     renewal_error: Option<Failure>,
 }
 
 impl HeldLock {
-    /// The last tenth of the lease allows for clocks of different speeds, and for the killing.
+    /// Returns the uptime by which the command must have ended. The last tenth of the lease is a
+    /// margin for clock drift and for killing the command.
     fn end(&self) -> Duration {
         if self.is_lost { Duration::ZERO } else { self.renewed + self.claim.lease * 9 / 10 }
     }
@@ -162,14 +172,15 @@ impl HeldLock {
         if self.renewal_error.is_some() { RETRY_AFTER } else { due }
     }
 
-    /// Whether a restore may have taken the row away since the last renewal.
+    /// Whether a restore may have removed the lock's row since the last renewal.
     fn is_in_doubt(&self, session: &mut Session) -> bool {
         let looked =
             self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.next_node());
         matches!(looked, Ok((_, Some(age))) if self.renewed + age <= uptime())
     }
 
-    /// `None` if another attempt may succeed. A refusal would come again, so it ends the run.
+    /// Like `LockClaim::clock`, but returns `None` after a transient failure. A permanent failure
+    /// releases the lock and ends the run.
     fn clock_or_release(
         &self,
         session: &mut Session,
@@ -245,14 +256,15 @@ impl LockCommand {
             return Err(Failure::new(Status::LockLost, text));
         };
         held.release(session);
-        // A command such as an editor may have taken Ctrl-C as input.
+        // Only if the command died of SIGINT, because an editor, for example, treats Ctrl-C as
+        // input.
         if status == guard::INTERRUPTED {
             ctrl_c::die_if_pressed();
         }
         signal_hook::low_level::exit(status)
     }
 
-    /// Waits for the lock. After the first answer, it outlasts restarts and elections.
+    /// Waits for the lock. Once a node has responded, the wait survives restarts and elections.
     fn acquire(&self, session: &mut Session) -> Result<HeldLock, Failure> {
         let claim = LockClaim::new(&self.name, self.lease);
         let (began, watch_request) = (uptime(), claim.watch_request());
@@ -275,7 +287,9 @@ impl LockCommand {
             }
         };
         let mut held = HeldLock { claim, fence, renewed, is_lost: false, renewal_error: None };
-        // A takeover, or a restore under 0.4.0, takes the row from a holder that learns it late.
+        // A takeover (manual failover), or a restore under release 0.4.0, can remove the row of a
+        // holder that does not notice immediately. After either, wait for one lease before
+        // starting.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
             if start.is_none()
@@ -301,7 +315,8 @@ impl LockCommand {
         if self.no_wait { Duration::ZERO } else { self.timeout.unwrap_or(Duration::MAX) }
     }
 
-    /// Takes one step of the wait. Returns the fencing number and the start of the lease.
+    /// Performs one step of the wait. If it acquires the lock, returns the fencing number and the
+    /// uptime at which the lease started.
     fn try_acquire(
         &self,
         session: &mut Session,
@@ -366,13 +381,14 @@ impl LockCommand {
 
 /// The state of a wait for the lock.
 struct Wait {
-    /// An uptime, which also counts a suspend.
+    /// The system uptime at the start of the wait. Uptime includes time spent in suspend.
     began: Duration,
     watch_request: super::sql::WatchRequest,
-    /// The last answer, and when it first came.
+    /// The last observed state of the row, and when it was first seen.
     seen: Option<(ObservedRow, Instant)>,
-    /// The number of different answers.
+    /// The number of different states observed so far.
     changes: u32,
+    /// Whether the "waiting" message has been printed.
     has_told: bool,
 }
 

@@ -1,8 +1,9 @@
-//! A lock's row in the table `quorlite_locks`.
+//! The SQL behind `quorlite lock`: reads and updates a lock's row in the table `quorlite_locks`.
 //!
-//! Every change gives the row a new random token. A waiter that has seen one token for a whole
-//! lease knows that the holder has stopped, whatever the wall clocks say. It takes the lock only if
-//! the token is still that one. All writes may be repeated.
+//! Every change, including a renewal, gives the row a new random token. A waiter that has seen the
+//! same token for a whole lease knows that the holder has stopped, regardless of the wall clocks.
+//! The waiter then takes the lock with a compare-and-swap on that token. All writes are safe to
+//! retry.
 
 use std::time::Duration;
 
@@ -24,10 +25,11 @@ const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
 const SELECT_ROW: &str = "SELECT json_object('holder', holder, 'token', token, 'lease', lease, \
     'renewed', renewed, 'kept_until', kept_until) FROM quorlite_locks WHERE name = ?";
 
-/// The milliseconds since a restore or a takeover may have taken rows away.
+/// The header with the milliseconds since a restore or a takeover (manual failover) may have
+/// removed lock rows.
 const REPLACED_HEADER: &str = "x-quorlite-replaced";
 
-/// The times are in milliseconds, by the leader's clock.
+/// A lock's row. Times are in milliseconds, by the leader's clock.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub(super) struct LockRow {
     /// `None` after a release.
@@ -35,10 +37,11 @@ pub(super) struct LockRow {
     pub(super) token: String,
     pub(super) lease: u32,
     pub(super) renewed: i64,
+    /// The lock stays unavailable until this time even after a release, because of `--at-least`.
     pub(super) kept_until: i64,
 }
 
-/// One run's claim on a lock.
+/// The identity under which one run of `quorlite lock` acquires, renews and releases a lock.
 pub(super) struct LockClaim {
     name: String,
     holder: String,
@@ -63,10 +66,12 @@ impl LockClaim {
         )
     }
 
-    /// Takes the lock if its token is still `seen`. Returns the fencing number.
+    /// Takes the lock if its token is still `seen`. Returns the fencing number, or `None` if
+    /// another run has changed the row.
     ///
-    /// The number follows the clock, so that it also rises after a restore of an older row.
-    /// The end of the last `--at-least` stays, because a run that was cut off is judged by it.
+    /// The fencing number follows the clock, so that it increases even after an older row has been
+    /// restored. `kept_until` never decreases, because a run that was cut off from the cluster
+    /// later compares its start time with it.
     pub(super) fn take(
         &self,
         session: &mut Session,
@@ -84,7 +89,7 @@ impl LockClaim {
         value(&self.write(session, &json!([[CREATE], take]))?)
     }
 
-    /// Returns whether the lock is still this run's.
+    /// Renews the lease. Returns `false` if this run no longer holds the lock.
     pub(super) fn renew(&self, session: &mut Session) -> Result<bool, Failure> {
         self.update(session, &format!("renewed = {NOW}")).map(|fence| fence.is_some())
     }
@@ -102,7 +107,8 @@ impl LockClaim {
         value_if_table(&self.write(session, &update)?)
     }
 
-    /// One request may take an eighth of the lease, so that another node can be tried in time.
+    /// Sends a write. It times out after an eighth of the lease, so that another node can be tried
+    /// in time.
     fn write(&self, session: &mut Session, statements: &Value) -> Result<ResponseBody, Failure> {
         let body = statements.to_string();
         let call = ClientCall::post(
@@ -115,7 +121,8 @@ impl LockClaim {
         ResponseBody::of(response, SideEffect::None)
     }
 
-    /// Returns the leader's clock, and how long ago its locks were replaced.
+    /// Returns the leader's clock in Unix milliseconds, and the time since a restore or a takeover
+    /// replaced the locks, if one did.
     pub(super) fn clock(
         &self,
         session: &mut Session,
@@ -135,7 +142,8 @@ impl LockClaim {
     }
 }
 
-/// Waits up to `time` for the row to change. The inner `None` is no row.
+/// Waits up to `time` for the row to change. Returns `None` if it did not, and `Some(None)` if the
+/// row does not exist.
 pub(super) fn next(
     session: &mut Session,
     watch_request: &mut WatchRequest,
@@ -148,16 +156,16 @@ pub(super) fn next(
     Ok(Some(row.map_err(bad)?))
 }
 
-/// A lock that is held or kept. The times are in milliseconds.
+/// A lock that is held, or kept because of `--at-least`. Times are in milliseconds.
 #[derive(Deserialize)]
 pub(super) struct ListedLock {
     pub(super) name: String,
     pub(super) holder: Option<String>,
     pub(super) fence: i64,
     pub(super) lease: u64,
-    /// Since its last renewal.
+    /// The time since the last renewal.
     pub(super) age: u64,
-    /// The rest of `--at-least`.
+    /// The remaining time of `--at-least`.
     pub(super) kept: u64,
 }
 
@@ -174,6 +182,7 @@ pub(super) fn list(session: &mut Session) -> Result<Vec<ListedLock>, Failure> {
         .map_err(|error| Failure::refused(format!("a row in quorlite_locks is odd: {error}")))
 }
 
+/// Extracts the host and the process id from a holder, which has the form `HOST PID RANDOM`.
 pub(super) fn host_and_process(holder: &str) -> Option<(&str, &str)> {
     holder.rsplit_once(' ')?.0.rsplit_once(' ')
 }
@@ -181,7 +190,8 @@ pub(super) fn host_and_process(holder: &str) -> Option<(&str, &str)> {
 /// The row, if there is one.
 pub(super) type ObservedRow = Option<LockRow>;
 
-/// The table appears with the first lock. Under release 0.4.0, a restore may take it away.
+/// Like `value`, but treats a missing table as no result. The table is created with the first lock,
+/// and under release 0.4.0 a restore may remove it.
 fn value_if_table<T: for<'d> Deserialize<'d>>(
     received: &ResponseBody,
 ) -> Result<Option<T>, Failure> {

@@ -1,10 +1,10 @@
-//! The lock file `NAME-mirror` identifies a mirror, excludes a second process, and tells its age.
+//! The lock file `NAME-mirror` of `quorlite mirror`. It marks the SQLite file NAME as a mirror that
+//! may be overwritten, excludes a second process, and records when the mirror was last up to date.
 //!
-//! A running `mirror` locks a byte range, whose length is the uptime at which the mirror was last
-//! current. Changing a lock causes no disk write. The file holds the same moment as a Unix time,
-//! which is written rarely.
-//!
-//! So after the end of `mirror`, `--age` may be ten minutes too great.
+//! To publish that time for `--age` without constant disk writes, a running `mirror` encodes it in
+//! the length of a byte-range lock, as the system uptime in seconds. The file's content is the same
+//! point in time as a Unix time, but is written only every ten minutes. After `mirror` has exited,
+//! `--age` may therefore be up to ten minutes too high.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
@@ -20,10 +20,11 @@ use crate::os::fs::{File, OpenOptions};
 use crate::os::process_tree::uptime;
 use crate::storage::durable;
 
-/// Interval between two writes of the time. After a kill, the age is too great by this at most.
+/// Interval between writes of the time to the file, and so the maximum error of the age after a
+/// kill.
 const WRITE_EVERY: Duration = Duration::from_mins(10);
 
-/// The length of the lock before the mirror was current.
+/// The length of the locked range until the mirror has first been up to date.
 const UNKNOWN: u64 = 1;
 
 pub(super) struct MirrorLockFile {
@@ -32,7 +33,8 @@ pub(super) struct MirrorLockFile {
 }
 
 impl MirrorLockFile {
-    /// Fails for a file that is no mirror, and for one that another process keeps.
+    /// Locks the lock file. Fails if `mirror` exists but is not a mirror, or if another process
+    /// holds the lock.
     pub(super) fn claim(mirror: &Path) -> Result<Self, Failure> {
         let (path, name) = (beside(mirror, LOCK_ENDING), mirror.display());
         if mirror.symlink_metadata().is_ok() && !path.metadata().is_ok_and(|it| it.len() > 0) {
@@ -50,12 +52,13 @@ impl MirrorLockFile {
         Ok(Self { file, written_at: None })
     }
 
-    /// Says that the file which is about to get the mirror's name may be overwritten. An empty
-    /// lock file is left by a run that has made no mirror.
+    /// Marks the file that is about to get the mirror's name as one that may be overwritten, by
+    /// making the lock file non-empty. A run that never created a mirror leaves an empty lock file.
     pub(super) fn allow_overwrite(&mut self, mirror: &Path) -> Result<(), Failure> {
         let path = beside(mirror, LOCK_ENDING);
         if !path.metadata().is_ok_and(|it| it.len() > 0) {
-            // The lock file was removed, or another program has made a file of that name meanwhile.
+            // Check again if the lock file was removed or another program has created the mirror's
+            // path.
             if !path.exists() || mirror.symlink_metadata().is_ok() {
                 *self = Self::claim(mirror)?;
             }
@@ -66,7 +69,8 @@ impl MirrorLockFile {
         Ok(())
     }
 
-    /// Notes that the mirror was current `ago`. A failure only makes it look older.
+    /// Records that the mirror was up to date `ago`. Errors are ignored, since they only make it
+    /// seem older.
     pub(super) fn note_current(&mut self, ago: Duration) {
         os::lock_first(&self.file, uptime().saturating_sub(ago).as_secs() + UNKNOWN + 1).ok();
         if self.written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
@@ -77,7 +81,7 @@ impl MirrorLockFile {
     }
 }
 
-/// The seconds since the mirror was last known to be current.
+/// Returns the seconds since the mirror was last known to be up to date.
 pub(super) fn age(mirror: &Path) -> Result<u64, Failure> {
     let path = beside(mirror, LOCK_ENDING);
     let failed = |error: io::Error| Failure::local(path.display(), &error);

@@ -1,10 +1,13 @@
-//! `mirror`: keeps a plain SQLite file up to date.
+//! The `mirror` command, which keeps a plain local SQLite file up to date with the cluster, so that
+//! any program can read it.
 //!
-//! It first compares all pages with the leader's, as a delta backup does. Then it follows the log.
-//! Any mismatch leads to another comparison.
+//! The command first compares the checksums of all pages with the leader's and fetches the pages
+//! that differ, as a delta backup does. Then it long-polls the leader for new log entries and
+//! applies their pages. Any mismatch leads to another full comparison.
 //!
-//! The mirror may hold writes that the cluster has lost. `position_file` detects that, and
-//! `preserve` saves the old content first. `lock_file` excludes a second process.
+//! The mirror may hold writes that the cluster has lost. `position_file` detects that case, and
+//! `preserve` then saves the old content before it is overwritten. `lock_file` excludes a second
+//! process.
 
 mod lock_file;
 mod position_file;
@@ -31,21 +34,24 @@ use crate::os;
 use crate::os::fs::{self, File};
 use crate::storage::durable;
 
-/// How long one request waits for a change. The file is checked and its age is set in between.
+/// How long one request waits for a change. Between requests, the file is checked and its age is
+/// updated.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Least time between two requests, so that the mirror of a busy cluster takes many entries at once.
+/// Minimum time between two requests, so that the mirror of a busy cluster applies entries in
+/// batches.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
-/// Interval between comparisons. They find what a bad disk has changed without a trace.
+/// Interval between full comparisons, which detect silent corruption by a bad disk.
 const COMPARE_EVERY: Duration = Duration::from_hours(24);
 
-/// The first pause after a failure, and the longest. A comparison that fails here has read all pages.
+/// The first and the longest pause after a failure. Local failures have a longer limit, because a
+/// comparison that fails locally has read all pages.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const LOCAL_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The log does not lead from the mirror's position to the database.
+/// The HTTP status if the log cannot bring the mirror from its position to the current state.
 const PRECONDITION_FAILED: u16 = 412;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -79,12 +85,13 @@ struct MirrorState<'a> {
     file: &'a Path,
     lock_file: MirrorLockFile,
     position_file: PositionFile,
+    /// `None` if a full comparison is needed.
     following: Option<OpenMirror>,
     /// Whether the file can be patched in place.
     is_patchable: bool,
 }
 
-/// A file that has a state of the database.
+/// An open mirror file that holds the state of the database at `position`.
 struct OpenMirror {
     file: file::Mirror,
     at: MirrorPosition,
@@ -92,7 +99,7 @@ struct OpenMirror {
 }
 
 impl MirrorCommand {
-    /// The output of `--age`.
+    /// Returns the output of `--age`, or `None` without that option.
     pub(super) fn text(&self) -> Result<Option<Vec<u8>>, Failure> {
         self.age.then(|| Ok(format!("{}\n", age(&self.file)?).into())).transpose()
     }
@@ -138,7 +145,8 @@ impl MirrorCommand {
 }
 
 impl MirrorState<'_> {
-    /// Makes one request. Returns the moment at which the file is now known to have been current.
+    /// Sends one request. Returns the time at which the file is now known to have been up to date,
+    /// or `None` if it is not yet.
     fn step(&mut self, session: &mut Session) -> Result<Option<Instant>, Failure> {
         let Some(OpenMirror { file, at, compared }) = &mut self.following else {
             let asked = Instant::now();
@@ -154,7 +162,7 @@ impl MirrorState<'_> {
             self.position_file.advance(&TimelinePosition::of(*at, &response))?;
             let followed =
                 file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, response.reader()));
-            // A leader without term ranges reports the position only in the body.
+            // An older leader, which sends no term ranges, reports the position only in the body.
             self.position_file.advance(&TimelinePosition::of(*at, &response))?;
             match followed {
                 Ok(is_current) => return Ok(is_current.then_some(answered)),
@@ -166,7 +174,7 @@ impl MirrorState<'_> {
                     ));
                 }
                 Err(error) => {
-                    // On a full disk, the WAL may hold all the disk space.
+                    // Truncate the WAL, which may be what has filled the disk.
                     file.checkpoint("TRUNCATE").ok();
                     return Err(self.failure(&error));
                 }
@@ -189,7 +197,8 @@ impl MirrorState<'_> {
                 let (at, mut response) = ask_for_delta(session, sums)?;
                 let state = TimelinePosition::of(at, &response);
                 if self.position_file.reason_to_keep(&state).is_some() {
-                    // The leader would not wait for a long copy.
+                    // Close the connection first, because the leader would not wait while a large
+                    // file is being preserved.
                     drop((file, response));
                     return self.prepare_for(&state, session).map(|()| None);
                 }
@@ -208,8 +217,8 @@ impl MirrorState<'_> {
         }
     }
 
-    /// Makes a new file, which gets its name when it is whole. Returns `None` if another program
-    /// has written to it before it could be opened, so that it needs a comparison.
+    /// Downloads a new file and renames it into place once it is complete. Returns `None` if
+    /// another program wrote to the file before it could be opened, so that it needs a comparison.
     fn make(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let mut sums = Vec::new();
@@ -239,7 +248,7 @@ impl MirrorState<'_> {
             ));
             file::Mirror::open(self.file).map(file::Mirror::retire).ok();
         }
-        // The new file must never meet the WAL of the old one.
+        // Remove the old WAL first, because SQLite would apply it to the new file.
         let publish = || {
             let mut old = ["", "-wal", "-shm"].into_iter().map(|ending| beside(self.file, ending));
             old.try_for_each(|path| durable::unlink(&path).map(drop))?;
@@ -251,7 +260,8 @@ impl MirrorState<'_> {
         Ok(file.was_opened_as(made).then(|| OpenMirror { file, at, compared: Instant::now() }))
     }
 
-    /// Comes before the file is overwritten with `state`. Keeps it if it may be the last copy.
+    /// Must be called before the file is overwritten with `state`. Preserves the file if it may be
+    /// the last copy of some writes, and records the new position.
     fn prepare_for(&mut self, state: &TimelinePosition, session: &Session) -> Result<(), Failure> {
         if let Some(reason) = self.position_file.reason_to_keep(state) {
             preserve::keep(self.file, reason, session.client.settings())
@@ -271,12 +281,13 @@ fn accepted(response: ServerResponse) -> Result<ServerResponse, Failure> {
     if response.lacks_route() {
         return Err(Failure::refused("mirror needs Quorlite 0.4.0 or later, also on the leader"));
     }
-    // Whatever fails on the server, the next attempt may meet another leader.
+    // Every server error is worth a retry, because the next attempt may reach another leader.
     let status = (response.status >= 500).then_some(Status::NotReady);
     response.successful().map_err(|it| Failure { status: status.unwrap_or(it.status), ..it })
 }
 
-/// Returns the position that the rest of the answer leads to.
+/// Requests the pages that differ from the checksums `sums`. Returns the position that the file
+/// will have after the delta, and the response, whose remaining body is the delta.
 fn ask_for_delta(
     session: &mut Session,
     sums: Vec<u8>,

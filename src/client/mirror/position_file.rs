@@ -1,7 +1,10 @@
-//! Records the mirror's position, to detect that a cluster has lost writes which the mirror has.
+//! The file `NAME-mirror-origin`, which records the position of a mirror (a local SQLite file that
+//! follows the cluster) in the cluster's history.
 //!
-//! This is a separate file, because `--age` of release 0.4.0 reads the whole lock file. It is
-//! written before the mirror changes, so after a kill the position is too late at worst.
+//! Before `quorlite mirror` overwrites the mirror, it uses this position to detect whether the
+//! cluster has lost writes that the mirror has. The position is written before the mirror changes,
+//! so after a kill it is at worst ahead of the mirror. It is not stored in the mirror's lock file,
+//! because `--age` of release 0.4.0 parses that whole file.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -18,14 +21,15 @@ use crate::storage::durable;
 
 const ENDING: &str = "-mirror-origin";
 
-/// Every text is padded to this length. It then replaces the last one in place, also on a full
-/// disk.
+/// The content is always padded to this length, so that it can be overwritten in place even on a
+/// full disk.
 const TEXT_BYTES: usize = 127;
 
-/// A state of a cluster's database.
+/// Identifies a state of a cluster's database.
 pub(super) struct TimelinePosition {
     at: MirrorPosition,
-    /// `None` from a leader of release 0.4.0.
+    /// The random ids of the Raft terms that led to this state. `None` from a leader of release
+    /// 0.4.0.
     lineage: Option<Lineage>,
 }
 
@@ -49,14 +53,17 @@ impl TimelinePosition {
         self.lineage.as_ref()?.term_ranges.last()
     }
 
-    /// Why a file with this state must be kept before it gets the state `new`, if it must.
+    /// Returns why a file in this state must be preserved before it is overwritten with the state
+    /// `new`, or `None` if it need not be.
     fn reason_to_keep(&self, new: &Self) -> Option<PreserveReason> {
         let have_lineages = self.newest().is_some() && new.lineage.is_some();
         let [own, new] = [self, new].map(|state| state.data_version(have_lineages));
         PreserveReason::of(new.verdict_on(&own))
     }
 
-    /// A position has only a checksum of its cluster's name, and no term.
+    /// Converts the position for a comparison, by lineage or else by entry index alone. A
+    /// `MirrorPosition` has no term, and only a checksum of its cluster's name, so the cluster
+    /// names in the lineage are replaced by their checksums too.
     fn data_version(&self, by_lineage: bool) -> DataVersion {
         let mut lineage = self.lineage.clone().unwrap_or_default();
         if by_lineage {
@@ -72,7 +79,7 @@ impl TimelinePosition {
     }
 }
 
-/// The file that has the mirror's state.
+/// The position file, with a cached copy of its content.
 pub(super) struct PositionFile {
     path: PathBuf,
     text: String,
@@ -92,7 +99,8 @@ impl PositionFile {
         }
     }
 
-    /// Notes a later state of the same timeline. Like the mirror's commits, this waits for no sync.
+    /// Records a later state on the same timeline (line of history). Like the mirror's own commits,
+    /// this does not wait for a sync.
     pub(super) fn advance(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
         if self.is_written && self.text == state.text() {
             return Ok(());
@@ -100,7 +108,7 @@ impl PositionFile {
         self.write(state).map(drop).map_err(|error| Failure::local(self.path.display(), &error))
     }
 
-    /// Notes the state of a comparison, which may be of another timeline.
+    /// Durably records the state from a full comparison, which may be on another timeline.
     pub(super) fn replace(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
         self.write(state)
             .and_then(|file| durable::sync(&file, &self.path))
@@ -108,7 +116,8 @@ impl PositionFile {
     }
 
     fn write(&mut self, state: &TimelinePosition) -> io::Result<File> {
-        // It is remembered even if the write fails, or each attempt would keep another copy.
+        // Remember the state even if the write fails, or each retry would preserve another copy of
+        // the mirror.
         (self.text, self.is_written) = (state.text(), false);
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         file.write_all_at(self.text.as_bytes(), 0)?;

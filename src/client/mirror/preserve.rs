@@ -1,6 +1,8 @@
-//! Keeps the content of a mirror under another name, as `backup` keeps its file.
+//! Saves the content of a mirror under another name before `quorlite mirror` overwrites it, in case
+//! it has writes that the cluster lacks. The name and the warning are those that `backup` uses.
 //!
-//! It is copied and not renamed, because readers have it open, and a part of it is in its WAL.
+//! The mirror is copied instead of renamed, because readers have it open and part of its content is
+//! in its WAL.
 
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -16,7 +18,8 @@ use crate::storage::durable;
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 
-/// This process must not have the mirror open: closing a file drops SQLite's locks on it.
+/// Copies the mirror, unless it is missing or empty, and warns the user. This process must not have
+/// the mirror open, because closing a file drops SQLite's locks on it.
 pub(super) fn keep(
     mirror: &Path,
     reason: PreserveReason,
@@ -24,7 +27,7 @@ pub(super) fn keep(
 ) -> io::Result<()> {
     let Some(found) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
     let preserved = PreservedFile::plan(mirror, reason, &found);
-    // The checksums show that SQLite can read all pages.
+    // Computing the checksums shows whether SQLite can read all pages.
     let copied = match Mirror::open(mirror).and_then(|file| file.checksums().map(|_| file)) {
         Ok(file) if file.is_empty() => return Ok(()),
         Ok(file) => write(mirror, &preserved.path, |copy| file.copy_to(copy)),
@@ -36,7 +39,8 @@ pub(super) fn keep(
     Ok(())
 }
 
-/// The WAL comes first, so that the name stays free until all is there.
+/// Copies the raw files of a mirror that SQLite cannot read. The WAL is copied first, so that the
+/// name `to` appears only when the copy is complete.
 fn copy_damaged(mirror: &Path, to: &Path) -> io::Result<()> {
     for ending in ["-wal", ""] {
         let path = beside(mirror, ending);
@@ -47,7 +51,7 @@ fn copy_damaged(mirror: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a file that gets the name `to` when it is whole and synced.
+/// Writes a temporary file with `fill`, syncs it and renames it to `to`.
 fn write(
     mirror: &Path,
     to: &Path,
@@ -66,7 +70,7 @@ fn write(
 /// Gives `new` the owner and the permissions of the mirror, if that exists.
 pub(super) fn copy_access(mirror: &Path, new: &File) -> io::Result<()> {
     if let Ok(old) = mirror.metadata() {
-        // Only root can give a file away, and others may lack the group.
+        // Only root can change the owner, and other users may not be in the group.
         fchown(new, Some(old.uid()), Some(old.gid()))
             .or_else(|_| fchown(new, None, Some(old.gid())))
             .ok();

@@ -1,4 +1,7 @@
-//! `doctor`: prints the server's judgement of the whole cluster, or accepts a finding.
+//! The `doctor` command, which prints a node's health assessment of the whole cluster.
+//!
+//! The server does the checks and returns findings (problems and notes), each with a fix.
+//! `--accept` makes a finding stop counting as a problem until it changes.
 
 use std::io::Write;
 
@@ -88,7 +91,7 @@ impl DoctorCommand {
     }
 }
 
-/// Writes all but the problems.
+/// Prints everything except the problems.
 fn write_summary(judgement: &Judgement, session: &mut Session) -> Result<(), Failure> {
     let Judgement { ok, title, notes, accepted, checks, members, .. } = judgement;
     let row = |it: &HealthCheck| vec![it.name.clone(), it.state.clone(), it.detail.clone()];

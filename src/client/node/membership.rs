@@ -1,6 +1,9 @@
-//! The commands that change the members of a cluster or its leader.
+//! The commands that change the members of a cluster or its leader, and the `snapshot` command.
 //!
-//! `takeover` lets a survivor go on alone, and `rejoin` brings the other nodes back.
+//! `remove`, `promote`, `demote` and `stepdown` are ordinary Raft operations. `takeover` is a
+//! manual failover, which turns one surviving node into a cluster of its own, and `rejoin` later
+//! brings the other nodes into that cluster. These two first check that the node would accept the
+//! operation, then start it and poll until it has finished.
 
 use std::io::Write as _;
 use std::thread::sleep;
@@ -22,14 +25,14 @@ const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
 /// Timeout for a follower to learn of a new leader, which normally takes a second or two.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a third node that wins the election is asked to step down too. That is rare, unless
-/// the named node cannot win.
+/// How many times `stepdown` is repeated if a node other than the requested one wins the election.
+/// That is rare, unless the requested node cannot win.
 const STEPDOWN_RETRIES_MAX: u32 = 2;
 
-/// The polling interval.
+/// The polling interval while waiting for a new leader.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// The polling interval.
+/// The polling interval while waiting for a takeover or rejoin.
 const STEP_POLL_EVERY: Duration = Duration::from_millis(200);
 
 const MORE: &str = "It acts on the node in -H alone. See quorlite help two-boxes.";
@@ -114,8 +117,8 @@ impl StepdownCommand {
         Err(Failure::not_ready(text))
     }
 
-    /// Polls until the current node knows the new leader. It may learn later than other nodes.
-    /// Returns the leader's id if it is not the one that was asked for.
+    /// Polls until the connected node knows the new leader, which it may learn later than other
+    /// nodes. Returns the leader's id if it is not the requested node, and `None` on success.
     fn wait_for_other(
         &self,
         session: &mut Session,
@@ -182,7 +185,7 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
     text.parse().map_err(|_| BadValue::Not("a number of entries such as 1000"))
 }
 
-/// The members' ids and addresses, if `id` is known to be none of them.
+/// Returns the members' ids and addresses for an error message, if `id` is certainly not a member.
 fn ids_without(members: &Value, id: &str) -> Option<String> {
     let MemberList { nodes, .. } = read(members).ok()?;
     let described = |node: &ListedMember| match &node.api_addr {
@@ -261,7 +264,8 @@ fn plan(session: &mut Session, step: &str) -> Result<RecoveryAnswer, Failure> {
     plan.refusal.as_deref().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
-/// Starts a takeover or rejoin, waits until it has finished, and returns the node's acceptance.
+/// Starts a takeover or rejoin and waits until it has finished. Returns the response with which the
+/// node accepted it.
 fn start_and_wait(
     session: &mut Session,
     step: &str,
@@ -273,7 +277,7 @@ fn start_and_wait(
     let began = Instant::now();
     while began.elapsed() < wait {
         sleep(STEP_POLL_EVERY);
-        // The node does not answer while it starts again.
+        // The node does not respond while it restarts.
         let Ok(state) = session.client.fetch(step) else { continue };
         let RecoveryAnswer { progress, failure, .. } = read(&state).unwrap_or_default();
         match progress {

@@ -1,4 +1,8 @@
-//! `status`, `nodes`, `leader` and `ready`: the commands that report on nodes.
+//! `status`, `nodes`, `leader` and `ready`: the read-only commands that report on nodes.
+//!
+//! Each fetches one HTTP route and formats the response. They also work with rqlite and with older
+//! nodes, so most response fields are optional. `nodes` adds warnings about risks, such as a
+//! cluster that cannot survive the loss of another voter.
 
 use std::io::Write;
 use std::thread::sleep;
@@ -35,7 +39,7 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 /// The start of a successful `/readyz` response.
 const NODE_OK: &[u8] = b"[+]node ok";
 
-/// The failed check that a line with its reason may follow.
+/// The failed `/readyz` check after which the response may have a line with the reason.
 const NO_LEADER: &str = "leader does not exist";
 
 /// Help text below the options.
@@ -65,15 +69,17 @@ enum NodesFormat {
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct LeaderCommand {}
 
-/// The response of `/nodes`. Its members stay as they are, for `--format json`.
+/// The response of `/nodes`. The members are kept as raw JSON for `--format json`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct MemberList {
     nodes: Option<Vec<Value>>,
+    /// An explanation, if a takeover (manual failover) has replaced this node's cluster.
     superseded: Option<String>,
     settings_differ: Option<Vec<Difference>>,
 }
 
+/// A setting in which the members differ.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Difference {
@@ -93,9 +99,9 @@ struct Member {
     reachable: Option<bool>,
     version: Option<String>,
     quorlite_version: Option<String>,
-    /// Entries that it has yet to apply.
+    /// The number of entries that the member has yet to apply.
     behind: Option<u64>,
-    /// The server names only a priority that is not the default.
+    /// Sent only if the priority is not the default.
     priority: Option<u64>,
     pages_healed: Option<u64>,
     lost_writes: Option<String>,
@@ -111,7 +117,8 @@ impl NodesCommand {
         let sent = list.nodes.ok_or(Failure::refused("this server does not list its nodes"))?;
         let nodes = sent.iter().map(read).collect::<Result<Vec<Member>, _>>()?;
         let warnings = match list.superseded {
-            // Its members are those from before the takeover, so their state says nothing.
+            // The node still lists the members from before the takeover, so their state is
+            // meaningless.
             Some(why) => [Some(format!("warning: {why}")), None, None],
             None => [warning(&nodes), unreachable_replicas(&nodes), bad_disks(&nodes)],
         };
@@ -132,7 +139,7 @@ impl NodesCommand {
     }
 }
 
-/// Warns of a cluster of several members that cannot lose another voter.
+/// Returns a warning if a cluster of several members cannot afford to lose another voter.
 fn warning(nodes: &[Member]) -> Option<String> {
     let voters = nodes.iter().filter(|node| node.voter == Some(true));
     let all = voters.clone().count();
@@ -146,7 +153,7 @@ fn warning(nodes: &[Member]) -> Option<String> {
     })
 }
 
-/// Warns of read replicas that do not answer. Without `--all`, the list does not show them.
+/// Returns a warning about unreachable read replicas, which the list omits without `--all`.
 fn unreachable_replicas(nodes: &[Member]) -> Option<String> {
     let silent = nodes.iter().filter(|it| it.voter == Some(false) && it.reachable == Some(false));
     let ids =
@@ -159,7 +166,7 @@ fn lost_writes(node: &Member) -> Option<String> {
     Some(format!("warning: node {}: {}", or_dash(node.id.as_ref()), node.lost_writes.as_ref()?))
 }
 
-/// Warns of nodes whose disks have damaged pages.
+/// Returns a warning about nodes that have repaired damaged pages.
 fn bad_disks(nodes: &[Member]) -> Option<String> {
     let count = |node: &Member| {
         Some(format!("{} on node {}", node.pages_healed?, or_dash(node.id.as_ref())))
@@ -369,18 +376,18 @@ impl ReadyCommand {
         let mut target = "readyz?".to_owned();
         let flags = [(self.noleader, "noleader&"), (self.sync, "sync&"), (self.leader, "leader&")];
         target.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
-        // The server gives up before this client does, so that it can say why.
+        // Make the server time out before the client does, so that it can report the reason.
         target.push_str(&format!("timeout={}", duration::print(time.mul_f64(0.9))));
         let response = session
             .client
             .send(ClientCall::get(&target).with_timeout(TimeoutPolicy::Within(time)))?;
         if response.status != 503 {
             let report = response.successful()?.bytes()?;
-            // Anything that speaks HTTP may answer 200.
+            // Check the body too, because any HTTP server may respond with 200.
             if !report.trim_ascii_start().starts_with(NODE_OK) {
                 return Err(Failure::not_of_this_api());
             }
-            // An older server ignores the parameter, but its status tells.
+            // An older server ignores the `leader` parameter, so fall back to its `/status`.
             let is_settled = !self.leader || report.ends_with(LEADS.as_bytes());
             let leads = |status| NodeStatus::of(&status).is_some_and(|it| it.is_leader());
             if is_settled || leads(session.client.fetch("status")?) {
@@ -408,7 +415,7 @@ mod tests {
 
     #[test]
     fn only_several_members_without_a_spare_voter_get_a_warning() {
-        // `v` is a voter, `x` one that is down, and `r` a replica.
+        // `v` is a reachable voter, `x` an unreachable voter, and `r` a read replica.
         let warned = |members: &str| {
             let node = |kind| Member {
                 voter: Some(kind != 'r'),

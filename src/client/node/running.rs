@@ -1,4 +1,5 @@
-//! `ps` and `kill`: list the running work of the cluster, and end a piece of it.
+//! The `ps` command lists the work that is running in the cluster, such as queries, writes and
+//! backups. The `kill` command cancels one of these operations.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -98,6 +99,6 @@ fn cells(work: &WorkRow) -> Vec<String> {
     let what = if work.sql.is_empty() { &work.detail } else { &work.sql };
     let user = work.user.as_deref().unwrap_or("-");
     let cells: [&str; 7] = [&work.id, &work.node, user, &age, &work.kind, &state, what];
-    // Another user has chosen the names in the SQL.
+    // Remove control characters, because other users choose the names in the SQL.
     cells.map(|cell| cell.replace(char::is_control, " ")).to_vec()
 }

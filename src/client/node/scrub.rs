@@ -1,7 +1,11 @@
-//! `scrub` checks a node's database for damage. `repair` replaces it with the leader's.
+//! The `scrub` command checks a node's whole database for corruption and compares it with other
+//! nodes. The `repair` command replaces a damaged database with the leader's.
 //!
-//! Both may take hours, so the client starts the operation and then polls. It stays with the first
-//! node that answers, because the state of another says nothing about the operation.
+//! With `--from`, or on a single node that has backup targets, `repair` instead reads only the
+//! damaged pages from backups and sends them to the node.
+//!
+//! Both commands may take hours, so the client starts the operation and then polls. It stays with
+//! the first node that responds, because no other node knows the state of the operation.
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -32,7 +36,7 @@ use crate::util::target_url::url_in;
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
 
-/// How long a healed node may take to apply the entries that waited, and to clear its alarm.
+/// How long a repaired node may take to apply its pending entries and to clear its damage report.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The polling interval.
@@ -108,7 +112,7 @@ fn fetch_state(session: &mut Session) -> Result<ScrubState, Failure> {
 
 /// Runs a scrub to its end, and returns the node's state after it.
 fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
-    // A server without scrubs explains that itself, when it is asked for one.
+    // Ignore an unparsable state: a server without scrubs returns its own error from `begin`.
     let before = read(&session.client.fetch(STATE)?).ok().map(|it: ScrubState| it.finished);
     session.client.pin_node();
     begin(session, "scrub")?;
@@ -126,7 +130,7 @@ fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
     }
 }
 
-/// Whether the node is damaged, and only an archive can give it the pages.
+/// Whether the node is damaged and has no peers, so that only its backup targets can supply pages.
 fn needs_archive(session: &mut Session) -> bool {
     let members = session.client.fetch("status?key=store.nodes").unwrap_or_default();
     members.as_array().is_some_and(|all| all.len() == 1)
@@ -134,7 +138,8 @@ fn needs_archive(session: &mut Session) -> bool {
         && point_in_time::targets(None, session).is_ok()
 }
 
-/// Offers the node each page that a scrub finds damaged. The node checks what it gets.
+/// Runs a scrub, and offers the node a replacement for each damaged page from a backup file or from
+/// the backup targets. The node verifies each page that it receives.
 fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> {
     let (locations, copy) = match from {
         Some(file) if url_in(file).is_none() && !is_configuration(file) => {
@@ -194,7 +199,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
     damage(&state)
 }
 
-/// Whether the file begins as JSON does.
+/// Whether the file begins like JSON, and so is a list of targets instead of a backup.
 fn is_configuration(file: &Path) -> bool {
     let bytes = File::open(file).map(|file| BufReader::new(file).bytes().map_while(Result::ok));
     bytes.is_ok_and(|mut bytes| matches!(bytes.find(u8::is_ascii_graphic), Some(b'{' | b'[')))
@@ -220,7 +225,8 @@ fn damage(state: &ScrubState) -> Result<(), Failure> {
         .map_or(Ok(()), |what| Err(Failure::not_ready(format!("the database is damaged: {what}"))))
 }
 
-/// Says what the scrub has left out. That is no failure: a node may be down, or being upgraded.
+/// Warns about what the scrub skipped. That is not a failure, because another node may be down or
+/// being upgraded.
 fn warn_of_gaps(skipped: &[SkippedTable], comparison: &ScrubComparison, members: usize) {
     for SkippedTable { table, why } in skipped {
         terminal::warn(format_args!("table {table} was checked only by its checksums: {why}"));

@@ -1,6 +1,7 @@
-//! The status of a node on one screen, for a person at a terminal.
+//! The one-screen summary that `quorlite status` prints on a terminal.
 //!
-//! rqlite and older nodes send fewer keys, so a line is left out if its facts are missing.
+//! The structs mirror the parts of the `/status` JSON that the summary uses. rqlite and older nodes
+//! send fewer keys, so everything is optional, and a line is omitted if its values are missing.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::duration;
 /// A longer line would wrap on a terminal of the usual width.
 const WIDTH_MAX: usize = 80;
 
-/// With these limits, the summary fits 24 lines beside its command and the next prompt.
+/// With these limits, the summary, its command line and the next prompt fit in 24 lines.
 const TARGETS_MAX: usize = 4;
 const PROBLEMS_MAX: usize = 5;
 
@@ -98,6 +99,7 @@ struct Database {
     size: Option<u64>,
 }
 
+/// The status of the undo log, from which a node serves earlier states of the database.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct LocalPast {
@@ -133,7 +135,8 @@ struct Scrub {
     damage: Option<String>,
 }
 
-/// One target. If there are several, `targets` has them all.
+/// The status of the scheduled backups at one target (a destination of backups). If there are
+/// several targets, `targets` contains all of them.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Backups {
@@ -147,7 +150,7 @@ struct Backups {
 }
 
 impl NodeStatus {
-    /// `None` if the keys have other types than ours, or say nothing of a node.
+    /// Returns `None` if `status` has unexpected types or no Raft state.
     pub(in crate::client) fn of(status: &Value) -> Option<Self> {
         Self::deserialize(status).ok().filter(|it| it.store.raft.state.is_some())
     }
@@ -244,7 +247,8 @@ impl NodeStatus {
         all.into_iter().flatten().cloned().collect()
     }
 
-    /// Says "2 hours ago" or "in 30 days", by the node's clock. A time before 1970 means never.
+    /// Formats a time as "2 hours ago" or "in 30 days", by the node's clock. Returns `None` for a
+    /// time up to the Unix epoch, which means never.
     fn relative(&self, time: Option<&str>) -> Option<String> {
         let read = |time: Option<&str>| time?.parse::<Timestamp>().ok();
         let time = read(time).filter(|time| *time > Timestamp::UNIX_EPOCH)?;

@@ -1,4 +1,4 @@
-//! Decodes one value of a row and formats it as text.
+//! Decodes one value of a row from JSON, and formats it as text or as an SQL literal.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use crate::db::dump::literal;
 /// The only key of an object that holds a blob, in base64.
 pub(super) const BLOB: &str = "$blob";
 
-/// The only key of an object that holds the bytes of a text, in base64.
+/// The only key of an object that holds the bytes of a text value, in base64.
 const TEXT: &str = "$text";
 
-/// A value as the API or a JSON file gives it.
+/// A value from an API response or a JSON file.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::client) enum CellValue<'a> {
     Null,
@@ -94,7 +94,7 @@ impl<'a> CellValue<'a> {
             CellValue::Number(text) | CellValue::Other(text) => text.into(),
             CellValue::Text(text) => text,
             CellValue::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
-            // `[0 255]`, as Go prints bytes.
+            // Prints `[0 255]`, as Go prints bytes.
             CellValue::Blob(bytes) => format!("{bytes:?}").replace(',', "").into(),
         }
     }

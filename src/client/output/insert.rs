@@ -1,7 +1,8 @@
 //! Writes rows as INSERT statements.
 //!
-//! Literals are written as in a dump, so `sqlite3` reads them the same way. An older server gives
-//! infinity as text, so there the column type decides.
+//! Literals are written as in a dump, so that `sqlite3` reads them the same way. An older server
+//! returns infinity as a string. In that case the column's type decides whether the value is a
+//! number.
 
 use std::io::{self, Write};
 
@@ -10,11 +11,13 @@ use super::cell::CellValue;
 use crate::client::results::Rows;
 use crate::db::dump::literal;
 
-/// How far a decimal may be from its real, in steps between reals. At 0.5 it would mean the next
-/// one, and `sqlite3` 3.40 reads decimals with an error of some thousandths of a step.
+/// How far a decimal may be from the float that it represents, as a fraction of the gap between
+/// adjacent floats. At 0.5 it would be read as the neighbouring float, and `sqlite3` 3.40 parses
+/// decimals with an error of a few thousandths of that gap.
 const DISTANCE_MAX: f64 = 0.495;
 
-/// Decimals with which that distance is measured. A real has 16, and a `u128` holds these.
+/// The number of decimal places used to measure that distance: more than the 16 of a float, but few
+/// enough to fit a `u128`.
 const MEASURED_DECIMALS: usize = 24;
 
 pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
@@ -45,7 +48,7 @@ pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -
     Ok(())
 }
 
-/// `INSERT INTO "t"("a","b") VALUES(`
+/// Returns the start of a statement, such as `INSERT INTO "t"("a","b") VALUES(`.
 pub(in crate::client) fn insert_head(table: &str, columns: &[String]) -> Vec<u8> {
     let mut head = b"INSERT INTO ".to_vec();
     literal::push_name(&mut head, table);
@@ -57,7 +60,8 @@ pub(in crate::client) fn insert_head(table: &str, columns: &[String]) -> Vec<u8>
     head
 }
 
-/// Returns 17 digits for a real whose shortest form an older `sqlite3` may read as its neighbour.
+/// Returns a 17-digit form of a float whose shortest form an older `sqlite3` might parse as the
+/// neighbouring float. Returns `None` for all other values.
 fn lengthened(cell: &CellValue<'_>) -> Option<String> {
     let CellValue::Number(digits) = cell else { return None };
     if digits.parse::<i64>().is_ok() {

@@ -70,7 +70,7 @@ fn keys(columns: &[String]) -> Vec<String> {
 /// Matches rqlite's shell, which uses Go's `json.MarshalIndent`: sorted keys, two-space indent, and
 /// `<`, `>` and `&` escaped.
 pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
-    // Of columns with one name, the last stays.
+    // If several columns have the same name, the last one wins.
     let mut places = BTreeMap::new();
     places.extend(rows.columns.iter().zip(0_usize..));
     output.write_all(if rows.is_continued { b"" } else { b"[" })?;

@@ -1,4 +1,8 @@
-//! Finds out whether exported rows differ from the stored values.
+//! Detects when printed rows may differ from the stored values, so that the client can warn about
+//! an inexact export.
+//!
+//! By default, the API rewrites the values of some column types, and replaces invalid UTF-8 in text
+//! by U+FFFD.
 
 use serde_json::value::RawValue;
 
@@ -14,22 +18,24 @@ const REPLACED: &str = "has U+FFFD, which may stand for bytes that are not UTF-8
 /// How the output may differ from the stored values.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::client) enum ExportLoss<'r> {
-    /// Exact values were asked for, but the server did not give the bytes of a text in this column.
+    /// Exact values were requested, but the server did not return the raw bytes of a text in this
+    /// column.
     #[error(
         "column {0:?} {REPLACED}: \"quorlite query\" gets them from an upgraded server, or with \
          --in from a backup"
     )]
     Bytes(&'r str),
-    /// Exact values were asked for, but the server is too old to confirm them.
+    /// Exact values were requested, but the server is too old to confirm them.
     #[error(
         "this server does not confirm exact values, so 2.0 may be 2 and infinity may be text: \
          upgrade it, or query a backup with --in"
     )]
     OldServer,
-    /// The format has no place for bytes that are not UTF-8, and this column may have some.
+    /// The format cannot represent invalid UTF-8, and this column may contain some.
     #[error("column {0:?} {REPLACED}: --format insert and --format jsonl --stored keep them")]
     Replaced(&'r str),
-    /// JSON Lines is read by `import`, which cannot undo the rewriting of this column.
+    /// The API has rewritten the values of this column, and `import` cannot reverse that when it
+    /// reads the JSON Lines back.
     #[error("the values of column {0:?} are rewritten: for an exact copy, add --stored")]
     Rewritten(&'r str),
 }
@@ -54,7 +60,7 @@ impl<'r> ExportLoss<'r> {
         }
     }
 
-    /// Fails if rows that were asked for with `lossless` lack the bytes of a text.
+    /// Fails if rows that were requested with `lossless` are missing the raw bytes of a text.
     pub(in crate::client) fn check_texts(rows: &Rows<'_>) -> Result<(), Failure> {
         let exact = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
         match ExportLoss::of(&exact, rows) {
@@ -63,7 +69,7 @@ impl<'r> ExportLoss<'r> {
         }
     }
 
-    /// Whether the user asked for exact values, and so must hear of this even with `--quiet`.
+    /// Whether the user asked for exact values, and so must be told even with `--quiet`.
     pub(in crate::client) fn was_exact_requested(&self) -> bool {
         matches!(self, ExportLoss::Bytes(_) | ExportLoss::OldServer)
     }

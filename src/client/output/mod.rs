@@ -1,13 +1,16 @@
-//! Writes rows in eight formats. Output is streamed and needs no extra memory per row.
+//! Prints query results in eight formats. Output is streamed and needs no extra memory per row.
 //!
-//! | file      | purpose                     |
-//! |-----------|-----------------------------|
-//! | cell      | one value                   |
-//! | loss      | detects inexact values      |
-//! | table     | columns; one line per value |
-//! | separated | csv, tsv and list           |
-//! | json      | json and jsonl              |
-//! | insert    | SQL statements              |
+//! A long result arrives in several parts (see `client::parts`). `Printer` carries the state from
+//! one part to the next, so that they print as one result.
+//!
+//! | file      | purpose                                       |
+//! |-----------|-----------------------------------------------|
+//! | cell      | decodes and formats one value                 |
+//! | loss      | detects output that differs from stored values |
+//! | table     | the formats table and line                    |
+//! | separated | the formats csv, tsv and list                 |
+//! | json      | the formats json and jsonl                    |
+//! | insert    | SQL INSERT statements                         |
 
 mod cell;
 mod insert;
@@ -54,13 +57,14 @@ pub(super) struct RowStyle {
     pub(super) headers: Option<bool>,
     /// The text for NULL. `None` is the format's default. JSON and SQL ignore it.
     pub(super) null: Option<String>,
-    /// The table that INSERT statements name.
+    /// The table name for INSERT statements.
     pub(super) table: String,
     /// Whether `--stored` was given.
     pub(super) is_stored: bool,
     /// Whether to put `'` before text that a spreadsheet would run as a formula.
     pub(super) has_no_formulas: bool,
-    /// Exactly as rqlite's shell writes it: JSON with sorted keys and escaped HTML.
+    /// Whether to imitate rqlite's shell exactly, for example with sorted keys and escaped HTML in
+    /// JSON.
     pub(super) is_rqlite: bool,
     /// Whether the output is a terminal.
     pub(super) is_terminal: bool,
@@ -68,7 +72,8 @@ pub(super) struct RowStyle {
     pub(super) has_colours: bool,
 }
 
-/// Asks for values that lose nothing. An older server does its best with the first three.
+/// The query parameters that request exactly the stored values. An older server understands only
+/// the first three, which come close.
 pub(super) const LOSSLESS: &str = "stored&blob_array&exact&lossless";
 
 impl RowStyle {
@@ -78,7 +83,7 @@ impl RowStyle {
             || (self.is_stored && matches!(self.format, RowFormat::Json | RowFormat::Jsonl))
     }
 
-    /// The query parameters that make the server give the values as this style needs them.
+    /// Returns the query parameters that make the server encode values as this style needs them.
     pub(super) fn parameters(&self) -> Option<&'static str> {
         match self.format {
             _ if self.is_lossless() => Some(LOSSLESS),
@@ -97,17 +102,18 @@ impl RowStyle {
     }
 }
 
-/// Writes results, and keeps what the parts of one result share.
+/// Writes results, and keeps the state that the parts of one result share.
 #[derive(Debug, Default)]
 pub(super) struct Printer {
     /// The widths of a table's columns so far.
     widths: Vec<usize>,
-    /// The last loss that was reported.
+    /// The last warning about inexact values, so that it is not repeated.
     loss: Option<String>,
 }
 
 impl Printer {
-    /// How `rows` differ from the stored values, unless an earlier part has said the same.
+    /// Returns how `rows` differ from the stored values, unless the same was already reported for
+    /// an earlier part.
     pub(super) fn new_loss<'r>(
         &mut self,
         style: &RowStyle,

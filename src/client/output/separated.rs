@@ -1,11 +1,11 @@
-//! A row a line, its values separated: csv, tsv and list.
+//! Writes the formats with one row per line and a separator between values: csv, tsv and list.
 //!
-//! | format        | NULL               | quoted or escaped                                       |
-//! |---------------|--------------------|---------------------------------------------------------|
-//! | csv           | nothing, `--null`  | `""` around commas, quotes, line ends, empty text, and around text that would read as NULL |
-//! | csv of rqlite | `NULL`             | as Go's `encoding/csv` does: also a blank in front      |
-//! | tsv           | `\N`, `--null`     | `\t` `\n` `\r` `\\`                                     |
-//! | list          | nothing, `--null`  | nothing: as in sqlite3                                  |
+//! | format       | NULL              | quoting or escaping                                |
+//! |--------------|-------------------|----------------------------------------------------|
+//! | csv          | empty or `--null` | quotes where needed, see `write_csv`               |
+//! | rqlite's csv | `NULL`            | as Go's `encoding/csv`; quotes a leading space too |
+//! | tsv          | `\N` or `--null`  | `\t` `\n` `\r` `\\`                                |
+//! | list         | empty or `--null` | none, as in sqlite3                                |
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -16,14 +16,16 @@ use crate::client::results::Rows;
 use crate::util::holes::has_hole;
 use crate::util::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
-/// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
+/// Writes CSV (RFC 4180) in which NULL can be distinguished from every text. A text is quoted if it
+/// contains a comma, a quote or a line break, is empty, or would be read as NULL.
 pub(super) fn write_csv(
     output: &mut dyn Write,
     style: &RowStyle,
     rows: &Rows<'_>,
 ) -> io::Result<()> {
     let null = style.null_or("");
-    // `import` takes a long run of NUL bytes outside quotes for damage by a power failure.
+    // Also quote a long run of NUL bytes, which `import` would mistake for damage from a power
+    // failure.
     let needs_quotes =
         |text: &str| separated::needs_quotes(text, null) || has_hole(text.as_bytes());
     let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
@@ -77,7 +79,8 @@ pub(super) fn write_list(
     write_rows(output, style, rows, b"|", &str::to_owned, &field)
 }
 
-/// `name` writes the name of a column. Only `list` has no header by default.
+/// Writes the header and the rows. `name` formats a column name, and `field` a value. Only `list`
+/// has no header by default.
 fn write_rows(
     output: &mut dyn Write,
     style: &RowStyle,

@@ -14,7 +14,8 @@ use super::cell::CellValue;
 use crate::client::results::Rows;
 use crate::client::screen;
 
-/// `widths` are those of the earlier parts. A column widens when a later part needs it.
+/// Writes one part of a result as a table. `widths` holds the column widths from the earlier parts,
+/// and a column is widened if this part needs more space.
 pub(super) fn write(
     output: &mut dyn Write,
     style: &RowStyle,

@@ -1,9 +1,9 @@
-//! Odd values in each format.
+//! Tests how each output format prints awkward values.
 
 use super::*;
 use crate::client::results::{Results, StatementReply};
 
-/// Odd values of every kind.
+/// A response with awkward values of every type.
 const ODD: &str = r#"{"results":[{"columns":["n","a","a","w\u003e"],"types":["integer","real","text","blob"],
 "values":[[9223372036854775807,1,"it's \"q\", x",null],[-1,1e+30,"two\nlines\t\\",[0,255]],
 [null,"Infinity","","AP8="],[0,-0," \u4e16\u754c\u003cb\u003e",true]]}]}"#;

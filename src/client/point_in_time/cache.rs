@@ -1,10 +1,11 @@
-//! Keeps the last rebuilt databases in the user's cache, so that a second query is quick.
+//! Caches databases that were rebuilt from an archive (a backup plus the later log) in the user's
+//! cache directory, so that a second query of the same historical state is fast.
 //!
-//! Several commands may use the cache at once, and SQLite opens a database by its name, possibly
-//! more than once. A command therefore holds a shared `flock` on each file that it uses, and
-//! eviction removes a file only while it holds the exclusive lock. A file is locked before it gets
-//! its name in the cache, and is never replaced there. The kernel releases the locks of a command
-//! that is killed.
+//! Several commands may use the cache concurrently, and SQLite opens a database by its name,
+//! possibly more than once. A command therefore holds a shared `flock` on each file that it uses,
+//! and eviction removes a file only while it holds the exclusive lock. A file is locked before it
+//! gets its name in the cache, and is never replaced there. The kernel releases the locks of a
+//! command that is killed.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use crate::os::fs::{self, DirBuilder, File};
 use crate::storage::copies;
 use crate::util::sort;
 
-/// States that stay in the cache when no command uses them. A diff needs two.
+/// The number of states that stay in the cache when no command uses them. A diff needs two.
 const CACHED_MAX: usize = 2;
 
 /// Keeps the file of a rebuilt state in place until it is dropped.
@@ -48,8 +49,8 @@ impl Drop for StateGuard {
 }
 
 impl PastState {
-    /// Returns the database from the user's cache, and builds it there first if needed. A state
-    /// that needs a key is not cached, because it would stay there unencrypted.
+    /// Returns the path of this state in the cache, and builds it there first if needed. A state
+    /// from an encrypted archive is not cached, because it would stay on disk unencrypted.
     pub(in crate::client) fn cached(&self) -> Result<(PathBuf, StateGuard), Failure> {
         let Some(folder) = cache_folder().filter(|_| private_folder::entered().is_none()) else {
             let (file, scratch) = self.build(&inspect::scratch_folder())?;
@@ -71,7 +72,7 @@ impl PastState {
     }
 }
 
-/// Creates the cache's folder, if the user has a home or a cache directory.
+/// Creates and returns the cache directory, if the user has a home or a cache directory.
 fn cache_folder() -> Option<PathBuf> {
     let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
     let all = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;

@@ -1,4 +1,7 @@
-//! Checks the name of the output file, and makes the temporary folder that it is built in.
+//! Writes a historical state of the database to the file that `restore -o` specifies.
+//!
+//! The database is built in a private temporary directory next to the output and then renamed, so
+//! that a partial file never appears. An existing file is never overwritten.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -10,10 +13,10 @@ use crate::os;
 use crate::os::fs::{self, DirBuilder};
 use crate::storage::copies;
 
-/// Databases are private.
+/// Permissions of directories that hold databases, which are private.
 pub(super) const FOLDER_MODE: u32 = 0o700;
 
-/// Checks the name of `-o`, and returns its folder.
+/// Checks that `file` is a valid and unused name for `-o`, and returns its directory.
 pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
     if file == "-" || file.extension().is_some_and(|it| it == "gz" || it == "zst") {
         return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
@@ -28,7 +31,7 @@ pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
     Ok(file.parent().unwrap_or(&file).to_owned())
 }
 
-/// Creates a private temporary folder within `folder`.
+/// Creates a private temporary directory in `dir`. Returns its path and a guard that removes it.
 pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, TempPath), Failure> {
     let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
     let failed = |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
@@ -37,7 +40,9 @@ pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, TempPath)
     Ok((path, scratch))
 }
 
-/// Writes a database to a new file. `build` makes it in a temporary folder within the given one.
+/// Writes a database to the new file `file`. `build` must create the database in a temporary
+/// directory inside the directory passed to it, and return the database's path and that temporary
+/// directory.
 pub(in crate::client) fn write_new(
     file: &Path,
     build: impl FnOnce(&Path) -> Result<(PathBuf, TempPath), Failure>,

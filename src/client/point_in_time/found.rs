@@ -1,10 +1,14 @@
-//! Decides who provides a past state: the cluster, or an archive that this client reads.
+//! Decides where a historical state (the database at an earlier point in time) comes from: the
+//! cluster, or an archive that this client reads itself.
 //!
-//! | the user names          | the state comes from                                        |
-//! |-------------------------|-------------------------------------------------------------|
-//! | no archive              | the cluster; its targets for `latest`, or if it refuses     |
-//! | `--from`, `--timeline`  | that archive                                                |
-//! | only `QUORLITE_ARCHIVE` | the local past if the cluster writes that archive, else it  |
+//! An archive is the copy of the Raft log at a backup target. The source depends on what the user
+//! specifies:
+//!
+//! * No archive: the cluster. The client reads the cluster's targets itself only for `latest`, or
+//!   if the cluster refuses and the client may find more there.
+//! * `--from` or `--timeline`: that archive.
+//! * Only `QUORLITE_ARCHIVE`: the node's undo log if the cluster writes that archive and has the
+//!   state, and otherwise the archive.
 
 use std::path::{Path, PathBuf};
 
@@ -21,20 +25,21 @@ use crate::client::session::Session;
 use crate::client::{inspect, live_cluster};
 use crate::restore::{ArchiveAnswer, Moment, Point};
 
-/// A past state, and who has it.
+/// A historical state that has been located, by its source.
 pub(in crate::client) enum FoundState {
     Node(NodeState),
     Archive(Box<PastState>),
 }
 
 impl FoundState {
-    /// Finds a moment, and says which entry it is.
+    /// Resolves `moment` to a log entry, and prints which entry that is.
     pub(in crate::client) fn locate(
         origin: &ArchiveOptions,
         moment: Moment,
         session: &mut Session,
     ) -> Result<Self, Failure> {
-        // `latest` is asked for after a loss, when the node's own latest state is an empty one.
+        // Users request `latest` after losing the cluster, when the node's own latest state is
+        // empty.
         if origin.is_given() || moment == Moment::Latest {
             return Self::in_archive(origin, moment, session);
         }
@@ -64,8 +69,9 @@ impl FoundState {
         Ok(Self::Archive(Box::new(origin.locate_in(archive, moment, session)?)))
     }
 
-    /// Reads the cluster's targets for a state that the cluster has refused, if this client can
-    /// find more there: with its own key, or in the timeline of an earlier cluster.
+    /// Falls back to the cluster's targets after the cluster has refused a state, if this client
+    /// can find more there: with its own decryption key, or in the timeline of an earlier cluster.
+    /// Otherwise returns `refusal`.
     fn after_refusal(
         mut refusal: Failure,
         origin: &ArchiveOptions,
@@ -110,7 +116,7 @@ impl FoundState {
         }
     }
 
-    /// Provides the state as a file that is only read.
+    /// Provides the state as a local file, which must only be read.
     pub(in crate::client) fn open(&self, session: &mut Session) -> Result<LocalDatabase, Failure> {
         match self {
             Self::Node(state) => state.download(&inspect::scratch_folder(), session),
@@ -118,7 +124,8 @@ impl FoundState {
         }
     }
 
-    /// Makes a verified file in a temporary folder within `folder`. Returns it and that folder.
+    /// Creates a verified database file in a temporary directory inside `dir`. Returns the file and
+    /// that temporary directory.
     pub(in crate::client) fn build(
         self,
         folder: &Path,

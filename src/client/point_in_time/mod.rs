@@ -1,17 +1,25 @@
-//! Point-in-time recovery: gets a past state from the cluster, or rebuilds it from an archive.
+//! Point-in-time recovery in the client: obtains a historical state, which is the database as it
+//! was after an earlier Raft log entry.
 //!
-//! | file    | purpose                                       |
-//! |---------|-----------------------------------------------|
-//! | moment  | the options that ask for a past state         |
-//! | found   | chooses between the cluster and an archive    |
-//! | on_node | asks the cluster                              |
-//! | targets | finds the backup targets                      |
-//! | of_cluster | asks the cluster for them                  |
-//! | search  | chooses the timeline and finds the entry      |
-//! | predecessors | finds the archives of replaced clusters  |
-//! | state   | rebuilds the database at that entry           |
-//! | cache   | keeps rebuilt databases for the next command  |
-//! | files   | the output file and temporary folders         |
+//! `query`, `diff`, `restore` and `revert` use this module. A state has two possible sources. The
+//! cluster can serve it from a node's undo log or from its archive. Alternatively, the client reads
+//! the archive itself, which works even if the cluster is lost. The archive is the copy of the log
+//! at a target (a destination of scheduled backups), and a state is rebuilt by applying its entries
+//! to an earlier backup. A target can hold several timelines (separate lines of history, each with
+//! its own entry numbers).
+//!
+//! | file            | purpose                                           |
+//! |-----------------|---------------------------------------------------|
+//! | options         | the options that specify a historical state       |
+//! | locate          | chooses between the cluster and an archive        |
+//! | on_node         | requests a state from the cluster                 |
+//! | targets         | finds the backup targets                          |
+//! | cluster_targets | requests the list of targets from the cluster     |
+//! | search          | chooses the timeline and finds the entry          |
+//! | predecessors    | finds the archives of replaced clusters           |
+//! | state           | rebuilds the database at that entry               |
+//! | cache           | keeps rebuilt databases for the next command      |
+//! | files           | the output file and temporary directories         |
 
 mod cache;
 mod files;

@@ -1,4 +1,8 @@
-//! `--at`, `--before` and `--newest-copy`: the state that `query` or `restore` is to use.
+//! The options with which `query` and `restore` select a historical state (the database at an
+//! earlier point in time): `--at`, `--before`, and the archive to read.
+//!
+//! This file also fetches a whole backup from the targets (the destinations of scheduled backups)
+//! for `restore --newest-copy` and `restore --pin`.
 
 use std::path::{Path, PathBuf};
 
@@ -33,8 +37,9 @@ pub(in crate::client) struct PastStateOptions {
 }
 
 impl PastStateOptions {
-    /// Fetches a pinned backup, or else the newest valid backup of all targets, into a temporary
-    /// folder, beside `output` if there is one. Returns the file, where it was, and that folder.
+    /// Fetches the backup named `pin`, or else the newest valid backup of all targets, into a
+    /// temporary directory. If `output` is given, the file is then renamed to it. Returns the
+    /// temporary path, a description of the backup, and the temporary directory.
     pub(in crate::client) fn full_backup(
         &self,
         pin: Option<&PinName>,
@@ -68,7 +73,8 @@ impl PastStateOptions {
         Ok((file, fetched, scratch))
     }
 
-    /// What a database descends from that is restored from `state`.
+    /// Returns the lineage (the record of which states it descends from) of a database that is
+    /// restored from `state`.
     pub(in crate::client) fn lineage(
         &self,
         state: &FoundState,
@@ -84,7 +90,7 @@ impl PastStateOptions {
         Ok(restore::ancestry(&locations, timeline, entry, is_named, &Stop::default()))
     }
 
-    /// Adds to a refusal where the user can see what there is.
+    /// Extends a refusal with the command that lists what the targets contain.
     pub(in crate::client) fn with_listing_hint(&self, failure: Failure) -> Failure {
         let is_refusal =
             [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
@@ -92,12 +98,12 @@ impl PastStateOptions {
             return failure;
         }
         let Some(file) = config_file(self.origin.from.as_deref()) else { return failure };
-        // A log of cron shows one line for one failure.
+        // Keep a one-line failure on one line, for the logs of cron.
         let gap = if failure.text.contains('\n') { "\n" } else { ". " };
         Failure::new(failure.status, format!("{failure}{gap}{}", restore::backups_hint(&file)))
     }
 
-    /// Finds a state of the cluster in its archive, if this client can read that.
+    /// Finds the same state in the cluster's archive, if this client can read the archive.
     pub(in crate::client) fn archived(
         &self,
         state: &NodeState,
@@ -107,7 +113,8 @@ impl PastStateOptions {
         self.origin.find(state.moment(), session).ok().map(|(state, _)| state)
     }
 
-    /// Finds the moment; `None` if the options ask for none. `--from` alone means the end of the log.
+    /// Locates the requested state. Returns `None` if the options request none. `--from` alone
+    /// means the end of the archive.
     pub(in crate::client) fn locate(
         &self,
         is_offline: bool,

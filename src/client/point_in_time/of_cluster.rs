@@ -1,6 +1,9 @@
-//! Asks the cluster for its targets, for a command whose user has named none.
+//! Gets the backup targets (the destinations of scheduled backups) from the cluster, when the user
+//! has specified neither `--from` nor `QUORLITE_ARCHIVE`.
 //!
-//! A node tells only where a target is. The client reads it with its own keys.
+//! A node reports only the URL of a target, and the client reads the target with its own
+//! credentials and keys. The same URL can mean another location on the client's machine, so each
+//! target is first checked to be the one that the cluster uses.
 
 use std::path::Path;
 
@@ -39,7 +42,7 @@ fn newest(target: &ListedTarget) -> Option<(Timestamp, &Option<String>)> {
     all.max()
 }
 
-/// Fails unless this client can read at least one.
+/// Returns the cluster's targets. Fails unless this client can read at least one.
 pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
     let why = match ask(session) {
         Ok(found) if !found.specs.is_empty() => return Ok(found),
@@ -50,7 +53,7 @@ pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
     Err(unnamed(&why))
 }
 
-/// Asks the user to name the targets.
+/// Returns a usage error that asks the user to specify the targets.
 pub(in crate::client) fn unnamed(why: &str) -> Failure {
     Failure::usage(format!(
         "{why}: name a URL or the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"
@@ -92,19 +95,21 @@ fn readable(
     Ok(spec)
 }
 
-/// The same path may be another disk here, with old backups or those of another cluster.
+/// Checks that a directory target is the same on this machine as on the leader, by comparing their
+/// newest backups. The same path may be another disk here, with old backups or those of another
+/// cluster.
 fn check_folder(spec: &TargetSpec, of_leader: &BackupInventory) -> Result<(), UnreadTarget> {
     let here = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
     let here = here.targets.first().ok_or(UnreadTarget::OtherFolder)?;
     let there = of_leader.targets.iter().find(|it| Path::new(&it.place) == Path::new(&here.place));
-    // The command then fails with the target's own error, such as a disk that is not mounted.
+    // Both see the same error, such as an unmounted disk, so let the command report that error.
     if here.error.is_some()
         && newest(here).is_none()
         && there.is_some_and(|it| it.error == here.error)
     {
         return Ok(());
     }
-    // Before the first scheduled backup, only a pin can identify the directory.
+    // Before the first scheduled backup, only a pin (a named backup) can identify the directory.
     if let Some(there) = there
         && newest(there).is_none()
         && let Some(pin) = there.pins.first()
@@ -113,7 +118,7 @@ fn check_folder(spec: &TargetSpec, of_leader: &BackupInventory) -> Result<(), Un
         return Ok(());
     }
     let (time, cluster) = there.and_then(newest).ok_or(UnreadTarget::NoBackup)?;
-    // The leader may have taken another backup since its answer.
+    // The leader may have taken another backup since it responded.
     let is_same = newest(here).is_some_and(|own| own.0 >= time && own.1 == cluster);
     if is_same { Ok(()) } else { Err(UnreadTarget::OtherFolder) }
 }

@@ -1,7 +1,8 @@
-//! Asks the cluster for a past state. It takes the state from its local past or from its archive.
+//! Requests a historical state (the database at an earlier point in time) from the cluster, which
+//! serves it from its undo log or from its archive.
 //!
-//! A server that does not know `at` and `before` answers with the present. So a response counts
-//! only if its header names the state.
+//! A server that does not support the `at` and `before` parameters ignores them and responds with
+//! current data. A response is therefore accepted only if a header identifies the historical state.
 
 use std::path::{Path, PathBuf};
 
@@ -18,20 +19,23 @@ use crate::db::lineage::{self, Lineage};
 use crate::os::fs;
 use crate::restore::{MOMENT_HEADER, Moment, Point, local_time};
 
-/// How a node writes a time in its messages.
+/// An example of a timestamp in a node's messages. Only its length is used.
 const TIME_SAMPLE: &str = "2026-12-18 10:42:00.000+01:00";
 
-/// A moment that the cluster has found.
+/// A historical state that the cluster can serve.
 pub(in crate::client) struct NodeState {
     pub(in crate::client) point: Point,
-    /// The cluster's timeline in an archive that this client can read itself.
+    /// The name of the cluster's timeline (line of history) in an archive that this client can read
+    /// itself.
     pub(super) timeline: Option<String>,
-    /// What a restore had brought into that state. A load of the state brings it again.
+    /// The states that earlier restores had loaded into this state. Restoring this state makes them
+    /// ancestors again.
     pub(super) sources: Lineage,
 }
 
 impl NodeState {
-    /// With a `timeline`, the node is spared the work of reading the archive.
+    /// Resolves `moment` to a log entry on the cluster. With a `timeline`, the client can read the
+    /// archive itself, so the node is told not to.
     pub(super) fn find(
         moment: Moment,
         timeline: Option<&str>,
@@ -41,7 +45,7 @@ impl NodeState {
         let target = format!("db/backup?{}", parameters(moment, timeline));
         let client = &mut session.client;
         let mut response = client.send(ClientCall { method: "HEAD", ..transfer(&target) })?;
-        // The answer to HEAD has no room for the reason.
+        // A response to HEAD has no body, so repeat the request with GET to obtain the reason.
         if response.status != 200 && !response.lacks_route() {
             response = client.send(transfer(&target))?;
         }
@@ -50,17 +54,18 @@ impl NodeState {
         Ok(Self { point, timeline: timeline.map(str::to_owned), sources })
     }
 
-    /// Names this state by its entry, which does not depend on any clock.
+    /// Identifies this state by its entry, which does not depend on any clock.
     pub(super) fn moment(&self) -> Moment {
         Moment::Before(self.point.entry.saturating_add(1))
     }
 
-    /// The query parameters that ask for this state.
+    /// Returns the query parameters that request this state.
     pub(in crate::client) fn parameters(&self) -> String {
         parameters(self.moment(), self.timeline.as_deref())
     }
 
-    /// Sends a request with [`Self::parameters`], and fails unless the answer is of this state.
+    /// Sends a request that contains [`Self::parameters`], and fails unless the response is for
+    /// this state.
     pub(in crate::client) fn send(
         &self,
         call: ClientCall<'_>,
@@ -70,7 +75,7 @@ impl NodeState {
         if point.entry == self.point.entry { Ok(response) } else { Err(Failure::not_of_this_api()) }
     }
 
-    /// Copies the state into a temporary file within `folder`.
+    /// Downloads the state into a temporary file in `dir`.
     pub(super) fn download(
         &self,
         folder: &Path,
@@ -81,7 +86,8 @@ impl NodeState {
         LocalDatabase::received(response, &self.point.to_string(), folder, session.terminal)
     }
 
-    /// Downloads and verifies the state. Returns its file, and the temporary folder that holds it.
+    /// Downloads and verifies the state. Returns its file and the temporary directory that holds
+    /// it.
     pub(super) fn build(
         &self,
         folder: &Path,
@@ -92,7 +98,7 @@ impl NodeState {
         let (copy, file) = (self.download(&path, session)?, path.join("state.db"));
         let inspect::VerifiedFile { contents, scratch: _reindexed, .. } =
             local::check_reindexed(&copy.name, &copy.path, on_broken_index, session.terminal)?;
-        // A copy with new indexes may be on another disk.
+        // Fall back to copying, because a reindexed database may be on another disk.
         fs::rename(&contents, &file)
             .or_else(|_| fs::copy(&contents, &file).map(drop))
             .and_then(|()| crate::storage::durable::sync_file(&file))
@@ -101,7 +107,8 @@ impl NodeState {
     }
 }
 
-/// A time is sent in UTC, because the node may be in another zone.
+/// Formats the query parameters. Times are sent in UTC, because the node may be in another time
+/// zone.
 fn parameters(moment: Moment, timeline: Option<&str>) -> String {
     let source = if timeline.is_some() { "&no_archive" } else { "" };
     match moment {
@@ -117,6 +124,7 @@ fn transfer(target: &str) -> ClientCall<'_> {
     ClientCall::get(target).with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT))
 }
 
+/// Checks a response, and returns it with the historical state that its header identifies.
 fn named_state(
     response: ServerResponse,
     client: &Client,
@@ -131,7 +139,7 @@ fn named_state(
     if response.lacks_route() {
         return Err(unable());
     }
-    // An archive that lacks a moment gives the same status.
+    // Report a missing point in time as a usage error, as when the client reads an archive itself.
     let lacks_moment = matches!(response.status, 400 | 409);
     let response = response.successful().map_err(|failure| {
         let status = if lacks_moment { Status::Usage } else { failure.status };

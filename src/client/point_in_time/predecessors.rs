@@ -1,9 +1,11 @@
-//! Leads `history` and `--at` to the archive of a cluster that the live one has replaced.
+//! Helps `history` and `--at` find the archive (the log at a backup target) of an earlier cluster
+//! that the live one has replaced.
 //!
-//! After a total loss, the new cluster begins a timeline of its own, and the writes of the lost
-//! cluster are only in the archive. A time identifies a state in any timeline, so `--at` reads that
-//! archive. Entry numbers start again in each timeline, and `revert` would apply a listed number to
-//! the live cluster. `history` therefore does not mix timelines, and prints a command for each.
+//! After a total loss, the new cluster begins its own timeline (line of history), and the writes of
+//! the lost cluster are only in the archive. A time identifies a state in any timeline, so `--at`
+//! simply reads that archive. Entry numbers, however, start again in each timeline, and `revert`
+//! would apply a listed number to the live cluster. `history` therefore does not mix timelines, and
+//! prints a separate command for each.
 //!
 //! Reading the targets can be slow, so it is done only if `QUORLITE_ARCHIVE` is set, or if the
 //! cluster is new or was restored from another one.
@@ -20,7 +22,8 @@ use crate::util::advice::advice;
 use crate::util::sort;
 use crate::util::stop::Stop;
 
-/// A node without a persistent disk begins a timeline at every start.
+/// Maximum number of timelines to list. A node without a persistent disk begins a new timeline at
+/// every start.
 const LISTED_MAX: usize = 4;
 
 struct ArchivedTimeline {
@@ -38,7 +41,8 @@ pub(in crate::client) struct Predecessors {
 }
 
 impl Predecessors {
-    /// Returns `None` if nothing suggests a predecessor, or if the node is too old to tell.
+    /// Returns `None` if nothing suggests a predecessor, or if the node's release does not report
+    /// it.
     pub(in crate::client) fn find(session: &mut Session) -> Option<Self> {
         let page: HistoryAnswer =
             live_cluster::page("db/history?lineage", &mut session.client).ok()?;
@@ -48,13 +52,14 @@ impl Predecessors {
             .then(|| Self { restored_from, timelines: read_timelines(&cluster, session) })
     }
 
-    /// Whether the archive has a state from before `time`, but only of other clusters.
+    /// Whether the archive has states from before `time`, and all of them belong to other clusters.
     pub(super) fn reach(&self, time: i64) -> bool {
         let begun = || self.timelines.iter().flatten().filter(|timeline| timeline.start <= time);
         begun().next().is_some() && begun().all(|timeline| !timeline.is_live_cluster)
     }
 
-    /// Asks for the archive of the cluster that was restored, if the known targets do not have it.
+    /// Returns a message that asks the user for the archive of the cluster from which this one was
+    /// restored, if the known targets do not have it.
     pub(super) fn request_for_archive(&self) -> Option<String> {
         let is_unknown = self.others().is_empty() && config_file(None).is_none();
         let cluster = self.restored_from.as_ref().filter(|_| is_unknown)?;

@@ -1,7 +1,12 @@
-//! `--from` and `--timeline`: chooses a timeline at the targets, and finds a moment in it.
+//! The options `--from` and `--timeline`, which select an archive, and the search for a point in
+//! time in that archive.
 //!
-//! A time after the end of the archive needs a live cluster that confirms that nothing was written
-//! in between. A cluster that was restored from that end after that time confirms it too.
+//! An archive is the copy of the Raft log at a backup target. The targets may hold several
+//! timelines (separate lines of history), so one is chosen first.
+//!
+//! A time after the end of the archive is accepted only if the live cluster confirms that nothing
+//! was written in between. It is also accepted if the cluster was restored from the end of that
+//! archive after the requested time.
 
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -22,10 +27,11 @@ use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 use crate::util::target_url;
 
-/// How long the archive may take to get an entry. It is six times the usual interval of `log`.
+/// How long to wait for an entry to reach the archive. This is six times the usual interval of the
+/// target setting `log`.
 pub(in crate::client) const WAIT_MAX: Duration = Duration::from_mins(1);
 
-/// How often the archive is looked at meanwhile. Each look is a few requests to the target.
+/// How often the archive is polled during that wait. Each poll is a few requests to the target.
 pub(in crate::client) const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// The options that name an archive.
@@ -56,11 +62,12 @@ impl ArchiveOptions {
         config_file(self.from.as_deref()).is_some_and(|it| target_url::url_in(&it).is_some())
     }
 
+    /// Whether the user has specified `--timeline`.
     pub(in crate::client) fn is_named(&self) -> bool {
         self.timeline.is_some()
     }
 
-    /// The options that give another command the same targets, keys and cluster.
+    /// Returns the options that make another command use the same targets, keys and cluster.
     pub(in crate::client) fn source_options(&self, session: &Session) -> Advice {
         let from = config_file(self.from.as_deref()).map(|it| target_url::reader_part(&it));
         let from = from.map(|it| advice!("--from {}", it)).unwrap_or_default();
@@ -69,7 +76,7 @@ impl ArchiveOptions {
         settings.aim(from.and(keys))
     }
 
-    /// These options as they were given, with those for the keys and the cluster.
+    /// Returns these options as the user gave them, plus those for the keys and the cluster.
     pub(in crate::client) fn to_repeat(&self, session: &Session) -> Advice {
         let settings = session.client.settings();
         let from = self.from.iter().map(|it| advice!("--from {}", target_url::reader_part(it)));
@@ -82,7 +89,7 @@ impl ArchiveOptions {
         &self,
         session: &mut Session,
     ) -> Result<Vec<TargetLocation>, Failure> {
-        // One command may look for its targets several times.
+        // Warn only once, because a command may look up its targets several times.
         static WARNED: Once = Once::new();
         let found = targets(self.from.as_deref(), session)?;
         WARNED.call_once(|| found.unread.iter().for_each(warn));
@@ -120,7 +127,8 @@ impl ArchiveOptions {
         Ok(is_there.then(|| archives.pick(Moment::Latest, &mut warn)).transpose()?)
     }
 
-    /// The cluster's archive, if this client has a secret key and so may read more than the leader.
+    /// Opens the cluster's archive if this client has a secret key, with which it may be able to
+    /// read more than the leader can.
     pub(in crate::client) fn open_with_own_key(&self, session: &mut Session) -> Option<Archive> {
         if session.client.settings().identity_files.is_empty() || Self::is_in_environment() {
             return None;
@@ -128,19 +136,21 @@ impl ArchiveOptions {
         self.open_live(session).ok()?
     }
 
-    /// Fails if only the cluster could tell the targets.
+    /// Fails if the user has specified no targets, because `--offline` cannot get them from the
+    /// cluster.
     pub(in crate::client) fn check_offline(&self) -> Result<(), Failure> {
         let named = config_file(self.from.as_deref());
         named.map(drop).ok_or_else(|| unnamed("--offline asks no node for its targets"))
     }
 
+    /// Opens the timeline in which to look for `moment`.
     pub(in crate::client) fn open(
         &self,
         moment: Moment,
         session: &mut Session,
     ) -> Result<Archive, Failure> {
         let mut archives = self.open_all(session)?;
-        // An entry's number comes from the history of the live cluster.
+        // Prefer the live cluster's timeline, because the entry number comes from its `history`.
         if archives.timelines().count() > 1
             && matches!(moment, Moment::Before(_))
             && live_cluster::prefer_own_timelines(&mut archives, &mut session.client)
@@ -156,7 +166,7 @@ impl ArchiveOptions {
         Ok(archive)
     }
 
-    /// Finds a moment, and says which entry it is.
+    /// Resolves `moment` to an entry of `archive`, and prints which entry that is.
     pub(super) fn locate_in(
         &self,
         archive: Archive,
@@ -165,7 +175,8 @@ impl ArchiveOptions {
     ) -> Result<PastState, Failure> {
         let (mut state, is_end) = self.find_in(archive, moment, session)?;
         let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
-        // Behind the shared entries, an ancestor has other statements than the live cluster.
+        // After the entries that they share, an ancestor timeline has other statements than the
+        // live cluster.
         let before = before.filter(|entry| *entry <= state.archive.last_shared());
         let left_out = before.map(|entry| changes_of(&state.archive, entry)).transpose()?;
         let left_out = left_out.unwrap_or_default();
@@ -182,7 +193,7 @@ impl ArchiveOptions {
         Ok(state)
     }
 
-    /// Finds a moment. Also returns whether the archive ends there.
+    /// Finds the state at `moment`. The flag is true if the archive ends there.
     pub(in crate::client) fn find(
         &self,
         moment: Moment,
@@ -212,16 +223,17 @@ impl ArchiveOptions {
     }
 }
 
-/// The log cannot be followed across a load, so this waits for the copy that the leader takes after
-/// one. Returns whether the target now has such a copy that `archive` does not know.
+/// Waits for the backup that the leader takes after a load (an upload that replaces the database),
+/// because the log cannot be replayed across a load. Returns whether the target now has such a
+/// backup that `archive` does not list.
 fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, Failure> {
     let (mut fresh, deadline) = (archive.clone(), os::now() + WAIT_MAX);
-    // If the index cannot be read again, the search has the better message.
+    // Ignore an error in rereading the index, because the search gives a better message.
     if fresh.catch_up().is_err() || fresh.load_since(archive.last_copied() + 1).is_none() {
         return Ok(false);
     }
     while let Some(load) = fresh.load_since(fresh.last_copied() + 1) {
-        // A lost cluster takes no copy.
+        // If no live cluster writes this timeline, the backup will never come.
         let page = live_cluster::archive_page(1, &mut session.client);
         if !page.is_ok_and(|page| live_cluster::writes_timeline(&page, &fresh)) {
             return Ok(false);
@@ -246,7 +258,8 @@ fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<LoggedStatement>, Arc
         let own = change.ok().filter(|change| change.entry == entry);
         own.map(|change| changes.push(change)).is_some()
     });
-    // The entry may be the first under a newer key. The state before it does not need that key.
+    // The entry may be the first one encrypted with a newer key, which the state before it does not
+    // need.
     read.or_else(|why| if why.is_locked() { Ok(()) } else { Err(why) })?;
     Ok(changes)
 }

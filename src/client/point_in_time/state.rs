@@ -1,4 +1,8 @@
-//! Rebuilds the database as it was at one entry of an archive.
+//! Rebuilds the database as it was after one entry of an archive (the copy of the Raft log at a
+//! backup target), by fetching an earlier backup and applying the later entries.
+//!
+//! Before such a state is restored, `require_cluster` guards against restoring it into the wrong
+//! cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -15,12 +19,12 @@ use crate::os::fs;
 use crate::restore::{Archive, ArchiveError, Point, Step};
 use crate::storage::copies;
 
-/// A moment that was found in an archive.
+/// A historical state of the database that has been located in an archive.
 pub(in crate::client) struct PastState {
     pub(super) archive: Archive,
     pub(in crate::client) point: Point,
     pub(super) terminal: Terminal,
-    /// Whether the user has named the timeline.
+    /// Whether the user has selected the timeline (line of history) with `--timeline`.
     pub(super) is_named: bool,
     /// The entry of `--before`, if the archive does not have its statements yet.
     pub(super) unarchived: Option<u64>,
@@ -55,13 +59,14 @@ impl PastState {
         Err(Failure::new(why.status, text))
     }
 
-    /// Says what becomes of the state if an index is broken in it. It is refused by default.
+    /// Sets what happens if the state has a corrupt index. By default the state is refused.
     pub(in crate::client) fn on_broken_index(mut self, broken: OnBrokenIndex) -> Self {
         self.archive.reindexes = broken == OnBrokenIndex::Reindex;
         self
     }
 
-    /// Builds the database in a temporary folder within `folder`. Returns its file and that folder.
+    /// Builds the database in a temporary directory inside `dir`. Returns the file and that
+    /// temporary directory.
     pub(in crate::client) fn build(&self, folder: &Path) -> Result<(PathBuf, TempPath), Failure> {
         let (path, scratch) = scratch_in(folder)?;
         let failed =

@@ -1,6 +1,8 @@
-//! Finds the backup targets of a command, and maps their errors to exit statuses.
+//! Finds the backup targets (the destinations of scheduled backups) that a client command should
+//! read, and maps their errors to exit statuses.
 //!
-//! All commands follow one rule: `--from`, or else `QUORLITE_ARCHIVE`, or else the cluster's targets.
+//! All commands follow the same rule: use `--from`, or else `QUORLITE_ARCHIVE`, or else the targets
+//! that the cluster reports.
 
 use std::path::{Path, PathBuf};
 
@@ -12,10 +14,10 @@ use crate::client::session::Session;
 use crate::restore::{ArchiveError, Downloads, FetchError, TargetLocation};
 use crate::util::target_url::{TargetUrl, url_in};
 
-/// The variable that stands in for `--from`.
+/// The environment variable that is the default for `--from`.
 pub(super) const ARCHIVE_VARIABLE: &str = "QUORLITE_ARCHIVE";
 
-/// The URL or file that the user has named.
+/// Returns the URL or file of targets from `--from` or the environment, if there is one.
 pub(in crate::client) fn config_file(from: Option<&Path>) -> Option<PathBuf> {
     from.map(PathBuf::from).or_else(|| std::env::var_os(ARCHIVE_VARIABLE).map(PathBuf::from))
 }
@@ -23,24 +25,26 @@ pub(in crate::client) fn config_file(from: Option<&Path>) -> Option<PathBuf> {
 #[derive(Default)]
 pub(in crate::client) struct FoundTargets {
     pub(in crate::client) specs: Vec<TargetSpec>,
-    /// A sentence for each target of the cluster that this client cannot read.
+    /// A message for each target of the cluster that this client cannot read.
     pub(in crate::client) unread: Vec<String>,
 }
 
-/// Finds at least one target. Requests to a single target wait for the end of an outage.
+/// Finds at least one target. If there is only one, its requests wait for an outage to end.
 pub(in crate::client) fn targets(
     from: Option<&Path>,
     session: &mut Session,
 ) -> Result<FoundTargets, Failure> {
     let found = targets_without_waiting(from, session)?;
-    // Among several targets, another takes the place of one that is away.
+    // With several targets there is no need to wait, because another can replace an unavailable
+    // one.
     if let [only] = &found.specs[..] {
         only.location.address.link.wait_always();
     }
     Ok(found)
 }
 
-/// Like [`targets`], for a command that can succeed without them.
+/// Like [`targets`], but never waits for an outage to end. For a command that can succeed without
+/// the targets.
 pub(super) fn targets_without_waiting(
     from: Option<&Path>,
     session: &mut Session,

@@ -1,4 +1,5 @@
-//! The `boot` command.
+//! The `boot` command, which replaces the database of a single-node cluster with a SQLite file. It
+//! checks and confirms the file as `restore` does, and uploads it to `/boot`.
 
 use std::path::PathBuf;
 use std::time::Instant;

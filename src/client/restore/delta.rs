@@ -1,8 +1,10 @@
-//! `restore --delta`: sends only the pages that the live database lacks.
+//! `restore --delta`: uploads only the pages in which a file differs from the live database.
 //!
-//! The leader builds the file from its database and the delta. It refuses the result if a write has
-//! meanwhile changed a page that the delta relies on. If a delta cannot work, the client says why
-//! and sends the whole file. It sends nothing after a delta whose outcome is unknown.
+//! The client fetches checksums of the live database and sends the differing pages (the delta). The
+//! leader rebuilds the file from its database and the delta, and refuses the result if a concurrent
+//! write has changed a page that the delta relies on. If a delta cannot be used, the client prints
+//! the reason and sends the whole file. It sends nothing more after a delta whose outcome is
+//! unknown.
 
 use std::io::{self, Read as _};
 use std::time::Duration;
@@ -17,23 +19,24 @@ use crate::client::session::Session;
 use crate::db::delta::{self, Checksums};
 use crate::db::upload::{GZIP, may_be_file};
 
-/// A second delta gets past a single write. Steady writes would spoil further ones too.
+/// A second attempt succeeds after a single concurrent write. Continuous writes would make further
+/// attempts fail too.
 const ATTEMPTS: u32 = 2;
 
-/// A node begins to send its checksums at once, so this only has to outlast a busy machine.
+/// A node starts sending its checksums immediately, so this only has to allow for a busy machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bytes used to detect the file type: the size of a database header.
 const START_BYTES: u64 = 100;
 
-/// The status of a delta that does not fit the database.
+/// The HTTP status for a delta that does not match the database.
 const CONFLICT: u16 = 409;
 
 const NO_DELTAS: &str = "the server has no deltas";
 
 /// Why no delta was loaded.
 enum DeltaUploadError {
-    /// Nothing was changed, and the whole file may succeed.
+    /// Nothing was changed, and uploading the whole file may succeed. Contains the reason.
     SendWholeFile(String),
     Failed(Failure),
 }
@@ -100,7 +103,7 @@ fn checksums(client: &mut Client, source: &CheckedInput) -> Result<Checksums, De
             "a delta also needs the permission backup".to_owned(),
         ));
     }
-    // A damaged database has no checksums, and needs a restore most of all.
+    // Fall back on any error, because a damaged database has no checksums but must be restorable.
     let missing = |why| {
         DeltaUploadError::SendWholeFile(format!("the server sent no list of checksums ({why})"))
     };
@@ -110,7 +113,8 @@ fn checksums(client: &mut Client, source: &CheckedInput) -> Result<Checksums, De
 
 /// Writes the delta to a temporary file. Returns `None` if it is no smaller than `source`.
 ///
-/// A delta that was made during the upload could fall below the server's minimum rate.
+/// The delta is not streamed, because computing it during the upload could make the transfer fall
+/// below the server's minimum rate.
 fn spool(live: Checksums, source: &CheckedInput) -> io::Result<Option<TempPath>> {
     let made = inspect::make_scratch(&inspect::scratch_folder());
     let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;

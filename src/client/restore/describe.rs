@@ -1,4 +1,8 @@
-//! `restore --dry-run`: describes a file, and compares it with the live database.
+//! The report of `restore --dry-run`, as text or JSON.
+//!
+//! It describes a verified file, using its sidecar (the metadata file of a backup) if there is one,
+//! and compares it with the live database. The comparison covers the schema, the row counts,
+//! `user_version` and `application_id`, but not the rows themselves.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -20,6 +24,7 @@ const LABEL_WIDTH: usize = 16;
 pub(super) struct DryRunReport<'a> {
     pub(super) name: &'a str,
     pub(super) verified: &'a VerifiedFile,
+    /// The file's tables, indexes, views and triggers.
     pub(super) elements: &'a [Element],
     pub(super) sidecar: Option<&'a Sidecar>,
     /// The file's modification time. `None` for a stream.
@@ -251,7 +256,7 @@ pub(super) struct ElementPair<'a> {
     pub(super) live: Option<&'a Element>,
 }
 
-/// All elements of both sides: tables first, then by kind and name.
+/// Pairs up the schema objects of both sides: tables first, then by kind and name.
 pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<ElementPair<'a>> {
     let mut found: BTreeMap<(&str, &str), ElementPair<'a>> = BTreeMap::new();
     let key = |element: &'a Element| (element.kind.as_str(), element.name.as_str());
@@ -270,7 +275,7 @@ pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Element
 }
 
 impl ElementPair<'_> {
-    /// What is different, if anything.
+    /// Describes how the two sides differ, if they do.
     pub(super) fn change(&self) -> Option<&'static str> {
         match (self.file, self.live) {
             (Some(_), None) => Some("only in the file"),

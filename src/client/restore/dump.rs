@@ -22,14 +22,15 @@ use crate::db::upload::Kind;
 use crate::util::advice::{absolute, advice};
 use crate::util::sql_cause::SqlCause;
 
-/// Returns the database that the check of a dump has built, as the file to upload.
+/// For `--replace`: returns the database that verifying the dump has built, as the file to upload.
 pub(super) fn as_database(
     source: &CheckedInput,
     verified: &mut VerifiedFile,
 ) -> Result<CheckedInput, Failure> {
     check_has_schema(&source.name, &verified.elements()?)?;
     let mut database = source.with_content(verified.scratch.remove(0))?;
-    // A dump may hold only some tables, so it does not prove which writes the result has.
+    // Clear the lineage (the record of which writes a state contains), because a dump may hold only
+    // some tables.
     database.origin = Lineage::default();
     verified.kind = Kind::Database;
     Ok(database)
@@ -56,7 +57,8 @@ pub(super) fn check_against_live(
     let is_live = |element: &Element| {
         summary.elements.iter().any(|live| live.name.eq_ignore_ascii_case(&element.name))
     };
-    // The text has already run in an empty database, so the download is needed only for a clash.
+    // The text has already run in an empty database, so only a name clash can make it fail.
+    // Download the live database only in that case.
     if !elements.iter().any(is_live) {
         return Ok(());
     }
@@ -68,7 +70,8 @@ pub(super) fn check_against_live(
              that, add --offline.\n{}",
             replace_advice(file, session)
         ))),
-        // The report itself needs neither the permission `backup` nor that much disk space.
+        // Only warn, because the rest of the dry run needs neither the `backup` permission nor disk
+        // space for a copy.
         Err(failure) => {
             print_error(format_args!(
                 "{name} creates names that exist already, so the restore may fail. It could not be \
@@ -91,7 +94,7 @@ fn try_in_live_copy(
     inspect::first_sql_error((&source.name, path), &copy.path, foreign_keys, session.terminal)
 }
 
-/// Whether this error of a load says that a table, index, view or trigger exists already.
+/// Whether this error from the server means that a table, index, view or trigger exists already.
 pub(in crate::client) fn is_name_clash(error: &str) -> bool {
     error.contains(" already exists") || error.contains("there is already a")
 }
@@ -110,7 +113,9 @@ pub(in crate::client) fn replace_advice(file: &Path, session: &Session) -> Strin
     )
 }
 
-/// Runs all of a dump that the server has refused. If it fails by itself too, the file is bad.
+/// Runs a whole dump locally after the server has refused it. If the dump fails in an empty
+/// database too, returns that failure, which identifies the file as bad. Otherwise returns
+/// `failure`.
 pub(super) fn blame_file(failure: Failure, source: &CheckedInput, session: &Session) -> Failure {
     let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
     match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
@@ -119,7 +124,7 @@ pub(super) fn blame_file(failure: Failure, source: &CheckedInput, session: &Sess
     }
 }
 
-/// Suggests `script` for SQL that fails on an empty database.
+/// Suggests `quorlite script` for SQL that may have failed only because the database was empty.
 pub(super) fn hint(mut failure: Failure, source: &CheckedInput) -> Failure {
     let why = failure.text.strip_prefix(&format!("{}: ", source.name)).unwrap_or_default();
     let is_of_statement = failure.status == Status::BadFile && why.contains(" (statement ");

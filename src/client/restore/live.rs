@@ -1,6 +1,7 @@
-//! Asks the server for the schema and the row counts of the live database.
+//! Fetches the schema and the row counts of the live database, which `restore` shows in a dry run
+//! and before it asks for confirmation.
 //!
-//! All tables are counted in one request, so the counts are from nearly the same moment.
+//! All tables are counted in one request, so the counts are from nearly the same point in time.
 
 use serde_json::json;
 
@@ -12,7 +13,7 @@ use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 /// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct LiveSummary {
-    /// `host:port` of the node that was asked.
+    /// The `host:port` of the node that responded.
     pub(super) node: String,
     /// The index that a backup taken now would have, if the server reports it.
     pub(super) raft_index: Option<u64>,

@@ -1,18 +1,24 @@
-//! The `restore`, `boot` and `undo` commands.
+//! The client's `restore`, `boot` and `undo` commands.
 //!
-//! Before a file is sent, it must pass the server's checks locally.
+//! `restore` uploads a SQLite file, which replaces the database, or SQL text, which runs in it.
+//! Instead of a local file, the input can be a scheduled backup or a historical state (the database
+//! at an earlier point in time), which is first fetched into a temporary file, or written to `-o`.
 //!
-//! | file     | purpose                                   |
-//! |----------|-------------------------------------------|
-//! | upload   | sends it                                  |
-//! | delta    | sends only the pages that differ          |
-//! | describe | the report of `--dry-run`                 |
-//! | dump     | `--replace`, and the dry run of a dump    |
-//! | live     | a summary of the live database            |
-//! | table    | `restore --table`                         |
-//! | `same_rows` | asks the node whether keys were reused |
-//! | boot     | the `boot` command                        |
-//! | undo     | the `undo` command                        |
+//! Before a file is sent, it must pass the server's checks locally, and on a terminal the user must
+//! confirm. `--dry-run` only reports, and `--table` restores individual tables instead of the whole
+//! database.
+//!
+//! | file        | purpose                                          |
+//! |-------------|--------------------------------------------------|
+//! | upload      | sends the file                                   |
+//! | delta       | sends only the pages that differ                 |
+//! | describe    | the report of `--dry-run`                        |
+//! | dump        | `--replace`, and the dry run of a dump           |
+//! | live        | a summary of the live database                   |
+//! | table       | `restore --table`                                |
+//! | `same_rows` | checks with the node whether keys were reused    |
+//! | boot        | the `boot` command                               |
+//! | undo        | the `undo` command                               |
 
 mod boot;
 mod delta;
@@ -139,12 +145,13 @@ struct UploadOptions {
     json: bool,
 }
 
-/// What is known of a temporary file that came from a target or from the local past.
+/// Describes a temporary file that was fetched from a backup target or from the cluster's undo log.
 struct FetchedState {
     name: String,
+    /// The states from which the restored database will descend.
     ancestry: Lineage,
     moment: Option<Point>,
-    /// Whether the settings that follow the rows turn foreign keys on.
+    /// Whether the cluster settings that are restored after the data turn foreign keys on.
     brings_foreign_keys: bool,
 }
 
@@ -212,6 +219,7 @@ impl RestoreCommand {
         self.written(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
     }
 
+    /// Decides whether the users and settings stored at the target are restored too.
     fn plan_settings(
         &self,
         is_of_target: bool,
@@ -224,6 +232,7 @@ impl RestoreCommand {
         SettingsPlan::of_restore(&self.past.origin, ancestry, session)
     }
 
+    /// Records the lineage of the file that `-o` has written, and reports success.
     fn written(
         &self,
         output: &Path,
@@ -308,7 +317,7 @@ impl RestoreCommand {
         self.common.report(&source, &done, session)
     }
 
-    /// Checks every page or runs every statement, also with `--no-verify`.
+    /// Checks every page or runs every statement, even with `--no-verify`.
     fn verify_whole(
         &self,
         source: &CheckedInput,
@@ -319,6 +328,7 @@ impl RestoreCommand {
             .map_err(|failure| hint(failure, source))
     }
 
+    /// Performs `--dry-run`.
     fn describe(
         &self,
         file: &Path,
@@ -351,7 +361,8 @@ impl RestoreCommand {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        // The copy of the live database may need the disk space of the scratch files.
+        // Free the temporary files, because the copy of the live database may need their disk
+        // space.
         drop(verified);
         match live? {
             Some(live) if is_added => {
@@ -379,7 +390,8 @@ impl UploadOptions {
             return Ok(None);
         }
         let Some(path) = source.path() else { return Ok(None) };
-        // The server runs all rows or none. But only an empty database shows SQL that is no dump.
+        // A sample of the rows is enough, because the server applies all rows or none. The local
+        // run is still needed, because only an empty database reveals SQL that is not a dump.
         if let Some(verified) = inspect::examine_few_rows(&source.name, path, session.terminal) {
             return Ok(Some(verified));
         }
@@ -388,7 +400,8 @@ impl UploadOptions {
             .map_err(|failure| hint(failure, source))
     }
 
-    /// Asks for confirmation on a terminal. Drops `verified`, which removes its scratch files.
+    /// Asks for confirmation on a terminal. Returns the file's kind, if it was verified, and drops
+    /// `verified`, which removes its temporary files.
     fn confirm(
         &self,
         source: &CheckedInput,
@@ -430,7 +443,7 @@ impl UploadOptions {
     }
 }
 
-/// Describes what will be replaced and waits for a yes.
+/// Describes what will be replaced, and waits for the user to confirm.
 fn confirm_replacement(
     source: &CheckedInput,
     verified: Option<&VerifiedFile>,

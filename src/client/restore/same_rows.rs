@@ -1,4 +1,10 @@
-//! Asks the node what `--same-rows` would vouch for, when tables come from a past state.
+//! For `restore --table` from an earlier state of the database: checks with the node whether
+//! primary keys have been reused since that state.
+//!
+//! If a row was deleted and its key given to a new row, matching rows by key would mix up the two.
+//! `--same-rows` is the user's assertion that this has not happened. A node can often establish the
+//! same from its undo log, so that the user need not be asked. Concurrent writes can invalidate the
+//! result, so it is checked again just before and after the restore.
 
 use std::collections::BTreeSet;
 
@@ -10,24 +16,27 @@ use crate::client::session::Session;
 use crate::restore::Point;
 use crate::revert::{ReusedParents, SameRowsAnswer, SameRowsRequest};
 
-/// The tables and parents in which no key has passed to another row since a state.
+/// The node's findings on key reuse in the restored tables and their foreign key parents, since the
+/// state `since`.
 pub(super) struct SameRows<'s> {
     since: Option<Point>,
     restored: &'s [String],
-    /// In lower case.
+    /// The names, in lower case, of the tables in which no key was reused.
     pub(super) tables: BTreeSet<String>,
+    /// The reused keys of the other parent tables, where they are known.
     pub(super) reused: ReusedParents,
-    /// Whether the node has read that from its past. The user knows no better then.
+    /// Whether the node could answer from its undo log. If so, `--same-rows` adds no information.
     pub(super) is_from_past: bool,
 }
 
 impl<'s> SameRows<'s> {
-    /// Has no table if the node cannot tell. The restore then asks the user where it matters.
+    /// Queries the node. The result lists no table if the node cannot determine it; the restore
+    /// then requires the user's confirmation where it matters.
     pub(super) fn ask(since: Option<Point>, restored: &'s [String], session: &mut Session) -> Self {
         Self::ask_until(since, restored, 0, session)
     }
 
-    /// Only the entries before `end` count, or all if that is 0.
+    /// Like `fetch`, but considers only the entries before `end`, or all entries if `end` is 0.
     fn ask_until(
         since: Option<Point>,
         restored: &'s [String],
@@ -42,27 +51,28 @@ impl<'s> SameRows<'s> {
             let call = ClientCall::post(&route, body, SideEffect::None);
             let response = session.client.send(call.with_timeout(TimeoutPolicy::Idle)).ok()?;
             let answer: SameRowsAnswer = serde_json::from_value(response.json().ok()?).ok()?;
-            // The state may come from the archive of another cluster.
+            // Compare the states, because `since` may come from the archive of another cluster.
             (answer.since == since).then_some((answer.same_rows, answer.reused))
         });
         let (is_from_past, (tables, reused)) = (answer.is_some(), answer.unwrap_or_default());
         Self { since, restored, tables, reused, is_from_past }
     }
 
+    /// Returns a table whose findings in `self` no longer hold in `now`.
     fn differs_from(&self, now: &Self) -> Option<String> {
         let other = self.reused.iter().find(|(name, keys)| now.reused.get(*name) != Some(keys));
         other.map(|it| it.0).or(self.tables.difference(&now.tables).next()).cloned()
     }
 
-    /// Asks again. Returns a table for which the node no longer vouches.
+    /// Queries the node again. Returns a table in which a key may have been reused in the meantime.
     pub(super) fn outdated(&self, session: &mut Session) -> Option<String> {
         self.tables.first().or(self.reused.keys().next())?;
         let now = Self::ask(self.since, self.restored, session);
         self.differs_from(&now)
     }
 
-    /// The same for the parents, just after the restore. Its own entry does not count, because its
-    /// triggers may have written to them.
+    /// Like `recheck`, for the parent tables just after the restore. The restore's own entry is
+    /// excluded, because its triggers may have written to those tables.
     pub(super) fn overtaken(mut self, session: &mut Session) -> Option<String> {
         self.tables.retain(|name| !self.restored.iter().any(|it| it.eq_ignore_ascii_case(name)));
         self.tables.first().or(self.reused.keys().next())?;

@@ -1,8 +1,14 @@
-//! `restore --table`: gets tables back from a file and leaves the others alone.
+//! `restore --table`: restores individual tables from a file and leaves the others unchanged.
 //!
-//! The client compares a copy of the live database with the file and shows the differences. It runs
-//! their SQL on the copy and checks the result. It then sends the SQL to `/db/load`, which runs a
-//! script of any size in one transaction. Guards in the script stop it if the copy is outdated.
+//! The client compares a copy of the live database with the file and shows the differences. It
+//! turns them into a SQL script, rehearses (test-runs) the script on the copy, and checks the
+//! result. It then sends the script to `/db/load`, which runs a script of any size in one
+//! transaction. Guards in the script abort it if the live database has changed since the copy was
+//! made.
+//!
+//! If some rows cannot be restored safely, the command changes nothing. With `--conflicts`, it
+//! restores the conflict-free rows and writes the conflicting rows to a file. The planning is
+//! shared with `crate::revert`.
 
 use std::io::Write as _;
 
@@ -27,7 +33,7 @@ use crate::revert::{
 };
 use crate::util::advice::{Advice, advice};
 
-/// Ends a refusal after which `--conflicts` would restore nothing.
+/// The advice at the end of a refusal if `--conflicts` would restore nothing either.
 const BY_HAND: &str = "\nNothing can be restored while these conflicts remain. Correct the rows by \
     hand: quorlite query --in FILE SQL, or quorlite query --before ENTRY SQL, shows the old ones";
 
@@ -58,7 +64,7 @@ impl Confirmations {
     }
 }
 
-/// A script that has worked on a copy of the live database.
+/// A script that has run successfully on a copy of the live database.
 struct RehearsedRestore<'r> {
     /// `None` if nothing is to be changed.
     script: Option<TempPath>,
@@ -66,7 +72,8 @@ struct RehearsedRestore<'r> {
     counts: DoubtCounts,
 }
 
-/// The file that the tables come from, and its moment if it is a past state.
+/// The file that the tables come from and, if it is an earlier state of the cluster's database, its
+/// position in the log.
 type TableSource<'s> = (&'s LocalDatabase, Option<Point>);
 
 impl RestoreCommand {
@@ -124,6 +131,8 @@ impl RestoreCommand {
         done.and(conflicts.map_or(Ok(()), |file| file.publish(planned.counts).map(drop)))
     }
 
+    /// Compares, rehearses and prints the preview. `is_shown` is false on a retry, so that the
+    /// preview is not repeated.
     fn plan(
         &self,
         (file, moment): TableSource<'_>,
@@ -138,7 +147,7 @@ impl RestoreCommand {
         let scratch = || inspect::make_scratch(&inspect::scratch_folder()).map(|(_, path)| path);
         let (script, files) = (scratch()?, [scratch()?, scratch()?, scratch()?]);
         let mut doubts = RevertDoubts::new(files.each_ref().map(|it| it.path().to_owned()));
-        // The rehearsal changes the copy that the plan reads.
+        // Compute this now, because the rehearsal changes the copy that the plan reads.
         let cascaded = plan.cascaded()?;
         if self.conflicts.is_none() && plan.refusal().is_none() {
             self.show(&plan, &cascaded, session)?;
@@ -197,7 +206,7 @@ impl RestoreCommand {
         let same = SameRows::ask(since, &self.tables, session);
         choices.reused.clone_from(&same.reused);
         choices.trusted.extend(same.tables.iter().cloned());
-        // The node vouches for no table whose columns were renamed or dropped.
+        // The node reports a table as free of key reuse only if no column was renamed or dropped.
         choices.same_columns |=
             self.tables.iter().all(|name| same.tables.contains(&name.to_ascii_lowercase()));
         let plan = RevertPlan::of_tables([&live.path, &file.path], &self.tables, purpose, choices);
@@ -239,8 +248,9 @@ impl RestoreCommand {
         Ok(())
     }
 
-    /// The client lacks the server's extensions. A script that needs one passes if it redefines
-    /// nothing, because the server runs the same guards.
+    /// Runs the plan's script on `copy`. The client does not have the server's extensions, so a
+    /// script that needs one passes if it redefines nothing, because the server runs the same
+    /// guards.
     fn rehearse(
         &self,
         plan: &RevertPlan,
@@ -262,7 +272,8 @@ impl RestoreCommand {
         }
     }
 
-    /// This command. It names an entry, because a time such as "1 hour ago" moves.
+    /// Returns this command, for use in advice. It specifies an entry, because a relative time such
+    /// as "1 hour ago" would move.
     fn to_repeat(&self, moment: Option<Point>, session: &Session) -> Advice {
         let command = match (&self.file, moment) {
             (Some(file), _) => advice!("quorlite restore {}", file.display()),
@@ -277,8 +288,8 @@ impl RestoreCommand {
     }
 }
 
-/// Runs the script on the node. It cannot check the keys for which the node has vouched. After the
-/// inner error, nothing is changed.
+/// Runs the script on the node. The script's guards cannot detect key reuse, so the node's findings
+/// in `same` are checked again before and after. An inner `Err` means that nothing was changed.
 fn apply(
     script: &TempPath,
     same: SameRows<'_>,

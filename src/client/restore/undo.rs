@@ -1,4 +1,9 @@
-//! `undo`: brings back the database that the last restore replaced.
+//! The `undo` command, which brings back the database that the last upload of a SQLite file
+//! replaced.
+//!
+//! Each node keeps that previous database. The command fetches its description, asks for
+//! confirmation, and then requests the load with the description's ETag, so that it loads only what
+//! the user has seen. All writes since the upload are reverted too.
 
 use std::io::Write as _;
 
@@ -39,12 +44,12 @@ pub(in crate::client) struct UndoCommand {
     json: bool,
 }
 
-/// The answer of `/db/undo`.
+/// The response of `/db/undo`.
 #[derive(Deserialize)]
 struct PreviousDatabase {
     bytes: u64,
     last_written: String,
-    /// Release 0.5.0 does not count them.
+    /// The writes that an undo reverts. Release 0.5.0 does not report them.
     #[serde(default)]
     later_writes: LaterWrites,
 }
@@ -97,7 +102,7 @@ impl UndoCommand {
     }
 }
 
-/// Loads the previous database, if it is still the one with this tag.
+/// Loads the previous database, provided that it still has the ETag `tag`.
 fn load(tag: String, session: &mut Session) -> Result<Vec<u8>, Failure> {
     let _waiting = session.terminal.spinner("the server loads it");
     let call = ClientCall::post("db/undo", CallBody::Empty, SideEffect::Some)

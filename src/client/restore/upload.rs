@@ -18,16 +18,16 @@ use crate::client::terminal::{Terminal, print_error};
 use crate::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
 use crate::util::streams;
 
-/// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
-/// a slow disk takes some hours.
+/// Maximum time for a server to check a file and replicate it to a quorum. A terabyte takes some
+/// hours on a slow disk.
 pub(in crate::client) const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// An upload that was answered.
+/// An upload to which the server has responded.
 pub(in crate::client) struct SentUpload {
     pub(in crate::client) response: ServerResponse,
     /// Bytes sent.
     pub(super) bytes: u64,
-    /// Whether there was nothing to load. Only the server sees that in a compressed stream.
+    /// Whether there was nothing to load. For a compressed stream, only the server can detect that.
     pub(in crate::client) is_empty: bool,
 }
 
@@ -72,7 +72,7 @@ pub(in crate::client) fn transfer(
     let call = ClientCall::post(&target, CallBody::Stream(&mut open), SideEffect::Some);
     let sent = client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)));
     let UploadReadState { bytes, read_error } = tally.take();
-    // A partial upload was not applied, whatever the response says.
+    // A partial upload was not applied, regardless of the response.
     if let Some(error) = read_error {
         return Err(source.unreadable(&error));
     }
@@ -88,12 +88,12 @@ pub(in crate::client) fn transfer(
     Ok(SentUpload { response, bytes, is_empty })
 }
 
-/// Reports an empty upload that is no failure, such as the SQL of a `diff` without differences.
+/// Reports an empty upload that is not a failure, such as the SQL of a `diff` without differences.
 pub(in crate::client) fn warn_of_empty(source: &CheckedInput) {
     print_error(format_args!("{}: {NOTHING_LOADED}", source.name));
 }
 
-/// Adds to a failure what it means for the database.
+/// Extends the message of a failure with its consequences for the database.
 pub(super) fn explain(failure: Failure, source: &CheckedInput) -> Failure {
     let (status, text) = (failure.status, failure.text);
     let text = match status {
@@ -105,14 +105,14 @@ pub(super) fn explain(failure: Failure, source: &CheckedInput) -> Failure {
     Failure::new(status, text)
 }
 
-/// Tells a bad file from other refusals.
+/// Converts an error status into a failure, distinguishing a bad file from other refusals.
 fn check_status(response: ServerResponse) -> Result<ServerResponse, Failure> {
     let code = response.status;
     let error_code = response.error_code();
     let is_from_node = response.header("x-rqlite-version").is_some();
     response.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {
-            // The file is sound, and a node with more memory takes it.
+            // The file is valid, and a node with more memory would accept it.
             (413, _) if failure.code(error_code) == Some(ErrorCode::MemoryLimit) => failure,
             (413, text) if !is_from_node => Failure::refused(format!(
                 "a proxy in front of the node refuses an upload of this size ({text}); nothing was \
@@ -132,7 +132,7 @@ fn check_status(response: ServerResponse) -> Result<ServerResponse, Failure> {
     })
 }
 
-/// How the reading of an upload went.
+/// The progress and the error of reading the local file during an upload.
 #[derive(Default)]
 struct UploadReadState {
     bytes: u64,
@@ -140,7 +140,7 @@ struct UploadReadState {
     read_error: Option<io::Error>,
 }
 
-/// Makes a body show a progress bar, then a spinner while the server works.
+/// Wraps a request body so that it shows a progress bar, and then a spinner while the server works.
 fn with_progress(
     (mut reader, length): OpenedBody,
     tally: Rc<RefCell<UploadReadState>>,

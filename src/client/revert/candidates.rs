@@ -1,6 +1,7 @@
-//! Puts a command below each write that `revert last` may mean.
+//! If `revert last` is ambiguous, the node lists the writes that the user may mean. This module
+//! adds, below each of them, the command that reverts it.
 //!
-//! The node cannot do that, because only the client knows the options that lead to this cluster.
+//! The node cannot build those commands, because only the client knows its connection options.
 
 use super::dialogue::command_for;
 use crate::client::connection::ConnectionSettings;

@@ -1,4 +1,8 @@
-//! The options of `revert`, and the choice between the node and an archive.
+//! The options of the `revert` command, and the choice of where the revert runs.
+//!
+//! The leader is tried first. The client runs the revert itself from an archive (the copy of the
+//! Raft log at a backup target) if the user gives `--from` or `--timeline`, or if the leader is
+//! unable and the client has `QUORLITE_ARCHIVE` or its own decryption key.
 
 use std::path::PathBuf;
 
@@ -26,6 +30,7 @@ In a script, set QUORLITE_CALLER to a name, so that last means the last command 
 
 More: quorlite help revert";
 
+/// The argument of `revert`: `last`, or entry numbers.
 #[derive(Clone, Copy, Debug)]
 enum NamedWrite {
     Last,
@@ -117,14 +122,16 @@ impl RevertCommand {
         Ok(())
     }
 
-    /// Runs the steps on the node or here. Stops early if `last` turns out to have several parts.
+    /// Runs the revert on the leader or in the client. Stops early if `last` turns out to have
+    /// several parts (entries with other callers' writes between them).
     pub(super) fn execute(
         &self,
         dialogue: &mut RevertDialogue,
         session: &mut Session,
     ) -> Result<(), Failure> {
         let has_archive = ArchiveOptions::is_in_environment();
-        // The archive of another cluster suggests the wrong host, which its own steps explain.
+        // If the archive belongs to another cluster, the host is probably wrong. Skip the node, so
+        // that the archive code reports the mismatch.
         let is_foreign = has_archive
             && !self.origin.is_given()
             && !matches!(self.origin.open_live(session), Ok(Some(_)));
@@ -137,7 +144,8 @@ impl RevertCommand {
                 return ran;
             }
         } else if dialogue.report.target.is_none() {
-            // Only the node knows who the caller is.
+            // Only the node can resolve `last`, because it knows which writes came from this
+            // caller.
             dialogue.ask_node(SideEffect::None, session)?;
         }
         let Some(target) = dialogue.report.target.filter(|_| !dialogue.has_several_parts()) else {
@@ -151,7 +159,7 @@ impl RevertCommand {
         })
     }
 
-    /// `None` stands for the last write.
+    /// Returns the entries to revert, or `None` for `last`.
     fn target(&self) -> Result<Option<RevertTarget>, Failure> {
         match (self.entry, self.request) {
             (NamedWrite::Last, None) if self.whole_entry => {

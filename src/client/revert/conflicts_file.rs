@@ -1,4 +1,9 @@
-//! The file of `--conflicts`, for `revert` and for `restore --table`.
+//! The SQLite file that `--conflicts` writes, for `revert` and `restore --table`.
+//!
+//! With that option, the command changes only the conflict-free rows, and leaves the rows that
+//! conflict with later writes in this file for the user. The file is created under a temporary name
+//! before anything is changed, so that a bad path fails early, and gets its final name afterwards.
+//! This module also builds the commands that suggest `--conflicts`.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -12,7 +17,7 @@ use crate::revert::{DoubtCounts, RevertOptions};
 use crate::storage::{copies, durable};
 use crate::util::advice::{Advice, advice};
 
-/// A new file that has a temporary name until the rows are changed.
+/// A new conflicts file, which has a temporary name until the database has been changed.
 pub(in crate::client) struct ConflictsFile {
     pub(super) name: PathBuf,
     temporary: TempPath,
@@ -20,7 +25,8 @@ pub(in crate::client) struct ConflictsFile {
 }
 
 impl ConflictsFile {
-    /// Fails unless the file can be made. Without a `name`, it takes a free one.
+    /// Creates the temporary file, and fails if `name` is taken. Without a `name`, chooses an
+    /// unused one such as `conflicts.db`.
     pub(in crate::client) fn reserve(name: Option<&Path>) -> Result<Self, Failure> {
         let name = name.map_or_else(|| free_name().into(), Path::to_owned);
         if name == Path::new("-") || name.to_string_lossy().ends_with('/') {
@@ -37,7 +43,7 @@ impl ConflictsFile {
         Ok(Self { name, temporary, is_filled: false })
     }
 
-    /// Replaces its content with these bytes, and syncs them.
+    /// Replaces the content with exactly `bytes` bytes from `from`, and syncs it.
     pub(in crate::client) fn fill(
         &mut self,
         from: &mut dyn Read,
@@ -55,11 +61,12 @@ impl ConflictsFile {
         copied.map_err(|error| Failure::unwritable(&self.name, &error))
     }
 
-    /// Gives it its name if it was filled, and says what it holds. Returns whether it was.
+    /// Renames the file to its final name and tells the user what it holds. Returns `false`, and
+    /// does neither, if the file was never filled.
     pub(in crate::client) fn publish(self, counts: DoubtCounts) -> Result<bool, Failure> {
         let Self { name, temporary, is_filled: true } = self else { return Ok(false) };
         let from = temporary.path().to_owned();
-        // The rows are changed by now, so the file stays whatever happens.
+        // The database has been changed by now, so keep the file even if the rename fails.
         temporary.forget();
         let what = format!("the rows in doubt are in {}, which cannot be renamed", from.display());
         copies::rename_new(&from, &Path::new(".").join(&name))
@@ -84,7 +91,8 @@ impl ConflictsFile {
         Ok(true)
     }
 
-    /// The lines that end a refusal. `command` is the refused one, without its `options`.
+    /// Returns the lines that suggest `--conflicts` after a refusal. `command` is the refused
+    /// command, without its `options`.
     pub(in crate::client) fn offer(command: Advice, options: &RevertOptions) -> String {
         format!(
             "\nThis takes back the proved rows, and writes the rest to a file:\n  {}",

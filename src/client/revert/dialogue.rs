@@ -1,4 +1,9 @@
-//! Prints the report of a revert as it grows, and asks whether to go on.
+//! The user interaction of the `revert` command: the preview, the confirmation, and the outcome or
+//! refusal, as text or JSON.
+//!
+//! The leader or the client runs the revert and fills in a `RevertReport`. The report is printed
+//! twice, after the preview and at the end, and the second time only what has changed is shown.
+//! Where possible, a refusal ends with a command that the user can run next.
 
 use std::io::Write as _;
 
@@ -27,7 +32,7 @@ const DOUBTFUL: &str = "after the revert, repeat those of these statements that 
 const NAME_CALLER: &str =
     "A script can avoid this by setting QUORLITE_CALLER; see: quorlite help revert";
 
-/// What follows the preview.
+/// What to do after showing the preview.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum AfterPreview {
     #[default]
@@ -36,19 +41,21 @@ pub(super) enum AfterPreview {
     Apply,
 }
 
-/// What the user has asked for, and has been told.
+/// The state of one revert: the user's options, the report, and how much of it has been printed.
 #[derive(Default)]
 pub(super) struct RevertDialogue {
     pub(super) options: RevertOptions,
-    /// Whether different requests may be taken back together.
+    /// Whether different requests may be reverted together (`--whole-entry`).
     pub(super) takes_all: bool,
     pub(super) next: AfterPreview,
     pub(super) is_json: bool,
-    /// The options that name the cluster and the archive.
+    /// The options that select the cluster and the archive, for suggested commands.
     pub(super) source: Advice,
+    /// The file of `--conflicts`.
     pub(super) file: Option<ConflictsFile>,
     pub(super) report: RevertReport,
-    /// Whether `last` has skipped later commands, so that the user may want the write back.
+    /// Whether `last` skipped later commands, so that it may have chosen another write than the
+    /// user meant.
     pub(super) has_skipped: bool,
     /// The report's fields when it was last printed.
     pub(super) printed: Option<RevertFields>,
@@ -89,10 +96,11 @@ impl RevertDialogue {
         Ok(self.next != AfterPreview::Stop)
     }
 
-    /// Refuses to go on without a question if the user may mean another write.
+    /// Handles an ambiguous `last`, where the user may mean another write. Fails if the revert
+    /// would be applied without confirmation, and otherwise warns.
     pub(super) fn check_doubt(&mut self, session: &Session) -> Result<(), Failure> {
         if let (Some(doubt), Some(target)) = (self.report.doubt.take(), self.report.target) {
-            // Only the list of an older leader has no commands.
+            // The list of writes already contains commands, unless it comes from an older leader.
             if self.next == AfterPreview::Apply && !self.report.candidates.is_empty() {
                 return Err(Failure::refused(format!(
                     "nothing was changed, because {doubt}\n{NAME_CALLER}"
@@ -114,7 +122,8 @@ impl RevertDialogue {
         !self.report.earlier_parts.is_empty()
     }
 
-    /// Prints what is left, and returns the result of the command.
+    /// Prints the rest of the report, publishes the conflicts file, and returns the result of the
+    /// command. `result` is the result of running the revert.
     pub(super) fn finish(
         mut self,
         ran: Result<(), Failure>,
@@ -140,7 +149,7 @@ impl RevertDialogue {
             _ => failure,
         });
         let done = ran.and_then(|()| {
-            // The outcome is told even if the output is closed.
+            // Report the outcome even if standard output is closed.
             let printed = self.print(session);
             self.outcome(session).and(printed)
         });
@@ -227,7 +236,7 @@ impl RevertDialogue {
         })
     }
 
-    /// The lines that end a refusal after which `--conflicts` would revert nothing.
+    /// Returns the advice after a refusal for which `--conflicts` would revert nothing.
     fn offer(&self, remedy: &Remedy, target: RevertTarget) -> String {
         if !remedy.options.is_empty() {
             let more = remedy.options.iter().map(|name| flag_for(name));
@@ -272,7 +281,7 @@ impl RevertDialogue {
             session.output.flush()?;
         }
         warn_of(KEPT, &if_changed(now.kept_statements, before.kept_statements));
-        // The file lists them otherwise.
+        // With `--conflicts`, the file lists these statements instead.
         if self.file.is_none() {
             warn_of(DOUBTFUL, &if_changed(now.doubtful_statements, before.doubtful_statements));
         }
@@ -280,7 +289,7 @@ impl RevertDialogue {
     }
 }
 
-/// Empty if the list was printed before.
+/// Returns `now`, or an empty list if it equals the list that was printed before.
 fn if_changed<T: PartialEq>(now: Option<Vec<T>>, before: Option<Vec<T>>) -> Vec<T> {
     now.filter(|now| before.is_none_or(|before| before != *now)).unwrap_or_default()
 }

@@ -1,8 +1,10 @@
-//! Runs the steps of a revert on this machine.
+//! Runs the steps of a revert in the client, for entries that must be read from an archive (the
+//! copy of the Raft log at a backup target).
 //!
-//! The client builds the states from the archive, and rehearses the script on a copy of the live
-//! database. It then sends that script to `/db/load`, which runs it in one transaction. The script
-//! holds its own checks; see `revert::sql`.
+//! The client rebuilds the required historical states from the archive, and rehearses (test-runs)
+//! the revert's SQL script on a copy of the live database. It then sends the script to `/db/load`,
+//! which runs it in one transaction. The script contains its own checks against concurrent writes;
+//! see `revert::sql`.
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +37,8 @@ use crate::storage::checked_file::CheckedFile;
 const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
     the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";
 
-/// Gets the files of a revert on this machine, and removes them when it is dropped.
+/// The client's `RevertHost`. It provides the local files that a revert needs, and removes them
+/// when it is dropped.
 struct LocalRevertFiles<'s> {
     origin: &'s ArchiveOptions,
     session: &'s mut Session,
@@ -58,7 +61,7 @@ impl RevertDialogue {
             scratch: Vec::new(),
             conflicts: self.file.take(),
         };
-        // Of a node's report, only its choice of the last write counts.
+        // Discard the node's report, except for its choice of the last write.
         let report = &mut self.report;
         (report.preview, report.fields, report.refusal, report.doubts) = Default::default();
         report.remedy = None;
@@ -78,7 +81,8 @@ impl RevertDialogue {
 
 impl LocalRevertFiles<'_> {
     fn run(&mut self, target: RevertTarget, dialogue: &mut RevertDialogue) -> HostResult<(), Self> {
-        // After a takeover, this must be the timeline that has the entry itself.
+        // After a takeover (manual failover) there are several timelines. Open the one that
+        // contains the entry itself.
         let archive = self.origin.open(Moment::Before(target.last + 1), self.session)?;
         let source = &mut RevertSource::archive(archive);
         self.await_archive(target, source)?;
@@ -94,7 +98,7 @@ impl LocalRevertFiles<'_> {
         if !dialogue.agrees(self.session)? {
             return Ok(());
         }
-        // The rehearsal and the question may have taken long.
+        // Check again, because the rehearsal and the confirmation may have taken a long time.
         self.await_archive(target, source)?;
         planned.apply(source, self, &mut dialogue.report)
     }
@@ -132,7 +136,7 @@ impl RevertHost for LocalRevertFiles<'_> {
         Ok((page.changes, page.next, page.has_more))
     }
 
-    /// Each state may come from another target.
+    /// Searches all targets again, because each state may come from a different target.
     fn rebuild(&mut self, _: &Archive, entry: u64) -> Result<ScratchCopy, Failure> {
         let (state, _) = self.origin.find(Moment::Before(entry + 1), self.session)?;
         if self.files.is_empty() {
@@ -157,7 +161,7 @@ impl RevertHost for LocalRevertFiles<'_> {
         Ok(())
     }
 
-    /// Only the leader can. The steps try again instead.
+    /// Does nothing, because only the leader can pause writes. The revert retries instead.
     fn hold_writes(&mut self) -> HostResult<(), Self> {
         Ok(())
     }
@@ -190,7 +194,8 @@ impl From<Failure> for RevertFailure<Failure> {
     }
 }
 
-/// The failure for a file that the script cannot be made of, or written to.
+/// Converts an error in reading the files from which a script is generated, or in writing the
+/// script.
 pub(in crate::client) fn unusable(error: DiffError) -> Failure {
     let DiffError::Output(why) = error else { return error.into() };
     let folder = inspect::scratch_folder();

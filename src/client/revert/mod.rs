@@ -1,16 +1,19 @@
-//! `revert`: takes back an entry, a request or a range, and keeps all that was written since.
+//! The client's `revert` command, which reverses the effect of a Raft log entry, of one request in
+//! an entry, or of a range of entries, and keeps all later writes.
 //!
-//! The steps are in `crate::revert`. Whoever runs them, they give the same report.
+//! The steps of a revert (plan, rehearse on a copy, apply) are implemented in `crate::revert`. The
+//! leader normally runs them. The client runs them itself if it has to read an archive (the copy of
+//! the log at a backup target). Both produce the same `RevertReport`, so the output is the same.
 //!
-//! | file         | purpose                                   |
-//! |--------------|-------------------------------------------|
-//! | command      | the options; chooses who runs the steps   |
-//! | on_node      | has the leader run them                   |
-//! | from_archive | runs them here, with an archive           |
-//! | conflicts_file | the file of `--conflicts`               |
-//! | dialogue     | prints the report, and asks the question  |
-//! | parts        | a last command that other writes split    |
-//! | candidates   | commands for the writes `last` may mean   |
+//! | file           | purpose                                                 |
+//! |----------------|---------------------------------------------------------|
+//! | command        | the options; chooses where the steps run                |
+//! | on_node        | runs the steps on the leader                            |
+//! | from_archive   | runs the steps in the client, with an archive           |
+//! | conflicts_file | the file of `--conflicts`                               |
+//! | dialogue       | prints the report, and asks for confirmation            |
+//! | parts          | `revert last` for a command interleaved with others     |
+//! | candidates     | suggests commands if `revert last` is ambiguous         |
 
 mod candidates;
 mod command;

@@ -1,4 +1,9 @@
-//! Has the leader plan, rehearse and apply a revert. No row travels.
+//! Requests a revert from the leader, which plans it, rehearses it and applies it, so that the
+//! client need not download the database.
+//!
+//! There are usually two requests: one for the preview and, after confirmation, one that applies
+//! exactly what was shown. Each response is a line with a JSON `RevertReport`, which the file of
+//! `--conflicts` may follow. Older leaders are detected by the parameters that they reject.
 
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
@@ -21,7 +26,7 @@ use crate::os;
 use crate::os::Worker;
 use crate::revert::{RefusalKind, RevertReport, RevertStep};
 
-/// A spinner appears after this time, too.
+/// How often the leader's progress is polled. A spinner also appears after this time.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 const NO_CONFLICTS: &str =
@@ -34,7 +39,8 @@ impl RevertDialogue {
         if self.options.conflicts && lacks_conflicts(session)? {
             return Err(Failure::refused(self.report.nothing_changed(NO_CONFLICTS)));
         }
-        // If nothing depends on the preview, one request shows what it has applied.
+        // Skip the preview request if no decision depends on it. The response to the revert shows
+        // what was applied.
         if self.next != AfterPreview::Apply || self.report.target.is_none() {
             self.ask_node(SideEffect::None, session)?;
             if self.report.refusal.is_some() || self.has_several_parts() || !self.agrees(session)? {
@@ -44,7 +50,8 @@ impl RevertDialogue {
         self.ask_node(SideEffect::Some, session)
     }
 
-    /// Gets the report of a preview, or with an `effect` that of the revert.
+    /// Requests the preview or, with `SideEffect::Some`, the revert itself, and stores the report.
+    /// Retries for a while if the leader's archive is behind.
     pub(super) fn ask_node(
         &mut self,
         effect: SideEffect,
@@ -65,8 +72,8 @@ impl RevertDialogue {
                 ClientCall::post(&route, CallBody::Json(b""), effect).with_headers(jobs.as_slice());
             let response =
                 session.client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)))?;
-            // A leader that would ignore the options does not know `entries` either, and so it
-            // refuses. A newer one puts such refusals into the report.
+            // A leader that is old enough to ignore the options does not support `entries` either,
+            // so it refuses the request. A newer leader puts its refusals into the report instead.
             let is_node = response.header("x-rqlite-version").is_some();
             if is_node && (matches!(response.status, 400 | 409) || response.lacks_route()) {
                 return Err(Failure::refused(self.report.nothing_changed(OLD_LEADER)));
@@ -81,7 +88,7 @@ impl RevertDialogue {
         }
     }
 
-    /// Reads the report, and the file of conflicts behind it.
+    /// Reads the report, and the conflicts file that may follow it.
     fn receive(&mut self, mut response: ServerResponse, effect: SideEffect) -> Result<(), Failure> {
         let (mut body, mut line) = (BufReader::new(response.reader()), Vec::new());
         body.read_until(b'\n', &mut line).map_err(|why| connection::cut_short(effect, &why))?;
@@ -95,7 +102,8 @@ impl RevertDialogue {
         file.fill(&mut body, bytes).map_err(|why| Failure::new(Status::Unknown, lost(why)))
     }
 
-    /// Whether the node has done nothing, for a reason that need not stop the client.
+    /// Whether the node has done nothing, for a reason that may not apply if the client reads the
+    /// archive itself.
     pub(super) fn may_use_archive(&self, ran: &Result<(), Failure>) -> bool {
         let is_unable = match (ran, &self.report.refusal) {
             (Err(failure), _) => matches!(failure.status, Status::Refused | Status::NotReady),
@@ -138,12 +146,13 @@ fn ask_for_step(client: &mut Client) -> Result<ServerResponse, Failure> {
     ))
 }
 
-/// A leader that would ignore `conflicts` does not know `progress` either.
+/// Whether the leader is too old for `--conflicts`. Such a leader would ignore that parameter, but
+/// it rejects `progress`.
 fn lacks_conflicts(session: &mut Session) -> Result<bool, Failure> {
     Ok(ask_for_step(&mut session.client)?.status == 400)
 }
 
-/// Keeps the spinner, and shows the leader's step beside it.
+/// Starts a thread that owns the spinner and shows the leader's current step next to it.
 fn show_steps(spinner: Spinner, settings: ConnectionSettings) -> Option<Worker> {
     let mut client = spinner.is_shown().then(|| Client::new(settings))?.ok()?;
     let worker = Worker::spawn("steps", Duration::MAX, move |sleeper| {

@@ -1,8 +1,9 @@
-//! Reverts a command that other writes have split into several parts.
+//! Handles `revert last` when the user's last command consists of several parts, because writes of
+//! other callers lie between its log entries.
 //!
-//! Each part is a transaction of its own, so the whole is not atomic. To come close to that, every
-//! part is rehearsed first, and nothing is changed unless each can be reverted by itself. Otherwise
-//! the user gets the commands that revert the parts one after the other.
+//! Each part is reverted in its own transaction, so the whole is not atomic. To come close, every
+//! part is first rehearsed (test-run), and nothing is changed unless each can be reverted by
+//! itself. Otherwise the user gets the commands that revert the parts one after the other.
 
 use std::io::Write as _;
 
@@ -13,7 +14,7 @@ use crate::client::session::{self, Session};
 use crate::revert::RevertTarget;
 
 impl RevertCommand {
-    /// `search` has the report that found the parts.
+    /// Reverts all parts, newest first. `search` holds the report that found them.
     pub(super) fn revert_parts(
         &self,
         mut search: RevertDialogue,
@@ -36,7 +37,8 @@ impl RevertCommand {
         for (done, mut dialogue) in rehearsed.into_iter().enumerate() {
             let mut ran = Ok(());
             if search.next != AfterPreview::Stop {
-                // The revert of a newer part is a later write, which the preview did not show.
+                // Drop the checksum of the preview, because reverting a newer part is a later write
+                // that the preview did not include.
                 dialogue.report.shown.clear();
                 (dialogue.next, dialogue.has_skipped) = (AfterPreview::Apply, search.has_skipped);
                 ran = self.execute(&mut dialogue, session);
@@ -53,7 +55,7 @@ impl RevertCommand {
         Ok(session.output.flush()?)
     }
 
-    /// Shows the preview of each part. Fails unless each can be reverted without a decision.
+    /// Previews each part. Fails unless each can be reverted without a decision by the user.
     fn rehearse(
         &self,
         parts: &[RevertTarget],
@@ -68,7 +70,7 @@ impl RevertCommand {
             let kept = fields.and_then(|fields| fields.kept_statements.as_ref());
             let why = match &dialogue.report.refusal {
                 Some((_, why)) => why.as_str(),
-                // Such a statement may be one of the command itself.
+                // Refuse, because such a later statement may belong to the same command.
                 None if kept.is_some_and(|kept| !kept.is_empty()) => {
                     "later statements set its values"
                 }

@@ -1,4 +1,5 @@
-//! Builds and sends one request of SQL statements, and remembers their line numbers.
+//! Builds and sends the JSON body of a request to rqlite's SQL routes, and remembers each
+//! statement's line number for error messages.
 
 use std::io::{self, Write};
 
@@ -6,7 +7,7 @@ use crate::client::connection::{ServerResponse, SideEffect, with_query};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 
-/// The parameter that asks for the codes of errors. An older server ignores it.
+/// The query parameter that requests error codes. An older server ignores it.
 pub(in crate::client) const CODES: &str = "codes";
 
 /// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.
@@ -18,16 +19,16 @@ pub(in crate::client) struct SqlBatch {
 }
 
 impl SqlBatch {
-    /// Adds a statement; `parameters` is JSON that follows it, each value with a comma before it.
+    /// Adds a statement. `parameters` is the JSON of its values, each preceded by a comma.
     pub(in crate::client) fn push(&mut self, sql: &str, parameters: &str, line: u64) {
-        // Without spare room, the bytes behind a long statement would double the buffer.
+        // Reserve extra capacity, or the few bytes after a long statement would double the buffer.
         self.body.reserve(sql.len() + sql.len() / 8 + parameters.len());
         Self::write(&mut self.body, self.lines.len(), sql, parameters)
             .expect("a Vec takes everything");
         self.lines.push(line);
     }
 
-    /// Writes the statement at `index` of a body. A `]` must follow the last.
+    /// Writes the statement at `index` of a body. The caller must write `]` after the last one.
     pub(in crate::client) fn write(
         body: &mut dyn Write,
         index: usize,
@@ -58,7 +59,7 @@ impl SqlBatch {
         self.body
     }
 
-    /// Sends SQL that the client has written itself. Line numbers stay available.
+    /// Sends SQL that the client has generated itself. The line numbers stay available afterwards.
     pub(in crate::client) fn post(
         &mut self,
         session: &mut Session,

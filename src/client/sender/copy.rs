@@ -1,4 +1,8 @@
-//! A copy of the session's open transaction, for as long as that could be a dump's.
+//! Records the SQL of the session's open transaction, in case it turns out to be a dump.
+//!
+//! A dump that writes `sqlite_schema` cannot run in a session, but that becomes apparent only
+//! midway. `sender::dump` then sends this copy to `/db/load` instead. The copy is kept only as long
+//! as every statement would behave the same there.
 
 use std::io::{self, Write as _};
 
@@ -8,9 +12,9 @@ use crate::db::class::{StatementClass, creates_temporary};
 use crate::db::dump::terminator;
 
 pub(super) struct TransactionCopy {
-    /// Its SQL for `/db/load`, or why that could not be kept.
+    /// The SQL for `/db/load`, or the error that prevented storing it.
     text: io::Result<Spool>,
-    /// Whether the session has given the transaction up, so that only this copy has it.
+    /// Whether the session has rolled the transaction back, so that it exists only in this copy.
     pub(super) is_held: bool,
 }
 
@@ -19,7 +23,8 @@ impl TransactionCopy {
         Self { text: Ok(Spool::of(b"PRAGMA foreign_keys=OFF;\nBEGIN;".to_vec())), is_held: false }
     }
 
-    /// Whether a statement prints nothing, and does the same in a load as in a session.
+    /// Whether a statement may be added: it must print nothing, and behave the same in `/db/load`
+    /// as in a session.
     pub(super) fn takes(statement: &InputStatement) -> bool {
         let is_plain = match statement.class {
             StatementClass::Blank => true,
@@ -31,7 +36,8 @@ impl TransactionCopy {
         is_plain && statement.arguments.is_none() && statement.need != Some(SessionNeed::Counter)
     }
 
-    /// Most transactions never need their copy, so an error waits until [`Self::finish`].
+    /// Appends statements. Most transactions never need their copy, so an error is deferred until
+    /// [`Self::finish`].
     pub(super) fn extend(&mut self, statements: &[InputStatement]) {
         let Ok(text) = &mut self.text else { return };
         let written = statements.iter().try_for_each(|it| {

@@ -1,8 +1,10 @@
-//! Runs the transaction of a dump that writes `sqlite_schema`, as one with a virtual table does.
+//! Runs the transaction of a dump that writes `sqlite_schema`, as the dump of a virtual table does.
 //!
-//! Only `/db/load` may write that table and shadow tables. A dump shows this need only midway. The
-//! session's transaction is then rolled back, and its [`TransactionCopy`] takes the rest. COMMIT
-//! loads that copy, whole or not at all.
+//! Only `/db/load` may write that table and the shadow tables of virtual tables, but such a write
+//! appears only midway through the dump's transaction. At that point the session's transaction is
+//! rolled back, and the remaining statements are appended to its [`TransactionCopy`], which has
+//! recorded the earlier ones. At COMMIT, the copy is sent to `/db/load`, which applies it
+//! atomically.
 
 use std::io;
 use std::rc::Rc;
@@ -30,8 +32,8 @@ const NO_SESSION: &str = "the schema cannot be written directly with --once or w
                           load a dump with `quorlite restore`";
 
 impl StatementSender {
-    /// Follows `PRAGMA writable_schema`, which the server never sees. Marks a statement that uses
-    /// it, and returns whether the statement is to be sent.
+    /// Tracks `PRAGMA writable_schema`, which is never sent to the server, and flags a statement
+    /// that writes the schema table. Returns whether the statement should be sent.
     pub(in crate::client) fn follow_schema(&mut self, statement: &mut InputStatement) -> bool {
         if let Some(is_on) = statement.writable_schema() {
             self.is_schema_writable = is_on;
@@ -46,16 +48,18 @@ impl StatementSender {
         let names = |table: &str| named.iter().any(|it| it.eq_ignore_ascii_case(table));
         statement.writes_schema =
             statement.class.changes_rows() && (names("sqlite_schema") || names("sqlite_master"));
-        // A newer `sqlite3` creates this table, which the tables of its dump have created already.
+        // Skip the CREATE of `sqlite_sequence` that a newer `sqlite3` dumps, because the dump's
+        // other tables have already created it.
         !(statement.class == StatementClass::Create && names("sqlite_sequence"))
     }
 
-    /// Whether the server has sessions, and gives this user one.
+    /// Whether the server supports sessions and allows this user to open one.
     pub(in crate::client) fn can_have_session(&mut self, session: &mut Session) -> bool {
         self.has_foreign_keys(session).is_ok()
     }
 
-    /// Deals with the first statements if they lead to a write of the schema, or follow one.
+    /// Handles the first statements of `unsent` if they lead up to a write of the schema table, or
+    /// follow one. Returns `None` if no such write is involved.
     pub(super) fn send_as_dump(
         &mut self,
         session: &mut Session,
@@ -92,12 +96,13 @@ impl StatementSender {
         if options.errors.is_transaction() {
             options.errors = ErrorRule::FailTransaction { is_complete: false };
         }
-        // BEGIN goes alone, so that the rows behind it need not run twice.
+        // Send BEGIN alone, so that the rows after it can go straight into the copy and need not
+        // run twice.
         let count = if unsent[0].class.is_begin() { 1 } else { at };
         Some(self.send(session, &unsent[..count], options))
     }
 
-    /// Asks the session. The answer fails if its transaction is lost.
+    /// Asks the session whether it enforces foreign keys. Fails if its transaction has been lost.
     fn has_foreign_keys(&mut self, session: &mut Session) -> Result<bool, SendError> {
         let pragma = [InputStatement::new("PRAGMA foreign_keys".to_owned(), 1)];
         let steps = self.stream.run(&mut session.client, &pragma, ErrorRule::Stop, &[])?;
@@ -113,7 +118,8 @@ impl StatementSender {
         read.flatten().map(|()| is_on).map_err(SendError::SessionFailed)
     }
 
-    /// Adds statements to the copy, up to one that ends the transaction.
+    /// Appends statements to the copy, up to one that ends the transaction. COMMIT loads the copy,
+    /// ROLLBACK discards it, and a statement that the copy does not accept fails the transaction.
     fn hold(
         &mut self,
         session: &mut Session,
@@ -144,7 +150,8 @@ impl StatementSender {
         SentRequest { count: steps.len(), replies: Ok(SqlReplies::of_steps(steps, errors)) }
     }
 
-    /// An error after which no statement of the transaction may run by itself.
+    /// Returns an error result and marks the transaction as lost, so that its remaining statements
+    /// do not run in autocommit mode.
     fn lose(&mut self, message: String) -> HranaOutcome {
         self.stream.has_lost_transaction = true;
         HranaOutcome::Failed(StatementError { message, cause: None })
@@ -166,7 +173,7 @@ fn load(session: &mut Session, copy: TransactionCopy) -> Result<(), Failure> {
     })?;
     let results = body.results()?;
     let Some((_, why)) = results.failure() else { return Ok(()) };
-    // The server counts the statements of the copy, which are not those of the user's file.
+    // Remove the statement number, which refers to the copy and not to the user's file.
     let why = why.rsplit_once(" (statement ").map_or(why, |(what, _)| what);
     Err(Failure::refused(format!("the dump was not loaded: {why}")))
 }

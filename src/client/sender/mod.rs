@@ -1,22 +1,28 @@
-//! Sends the user's SQL, for `execute`, `query`, the shell, `script` and `sqlite3`.
+//! Sends the user's SQL to the server, for `execute`, `query`, the shell, `script` and `sqlite3`.
 //!
-//! A command says what follows an error ([`ErrorRule`]) and what its pragmas mean ([`PragmaRule`]).
-//! The sender chooses between the session and rqlite's routes, and gives one kind of reply.
+//! SQL can reach the server in two ways. A *session* uses Hrana, libSQL's HTTP protocol, and keeps
+//! transactions, temporary tables and pragmas between requests, like a SQLite connection. A *plain
+//! request* to rqlite's routes (`/db/query`, `/db/execute`, `/db/request`) keeps no such state, but
+//! supports read consistency levels, streams its rows, and works with older servers.
 //!
-//! | file        | purpose                                                |
-//! |-------------|--------------------------------------------------------|
-//! | `rules`     | the policies                                           |
-//! | `plan`      | which statements go into the next request, and where   |
-//! | `request`   | a request to rqlite's routes                           |
-//! | `stream`    | the session, over Hrana                                |
-//! | `replies`   | the results of either                                  |
-//! | `statement` | what a statement does to a session, and needs of it    |
-//! | `pending`   | gathers the statements of a request                    |
-//! | `stored`    | its rows that wait on disk                             |
-//! | `dump`      | loads a transaction that writes the schema table       |
-//! | `copy`      | the copy of a transaction for that                     |
-//! | `batch`     | the body of a request                                  |
-//! | `once`      | repeats a write under an idempotency key               |
+//! A command specifies what happens after an error ([`ErrorRule`]) and what its pragmas mean
+//! ([`PragmaRule`]). `StatementSender` chooses the way for each request, and returns the results of
+//! both in one form.
+//!
+//! | file        | purpose                                                        |
+//! |-------------|----------------------------------------------------------------|
+//! | `rules`     | the policies that a command passes in                          |
+//! | `plan`      | which statements go into the next request, and by which way    |
+//! | `request`   | plain requests                                                 |
+//! | `stream`    | the session                                                    |
+//! | `replies`   | the common form of results                                     |
+//! | `statement` | classifies how a statement affects or depends on a session     |
+//! | `pending`   | collects the statements of a request                           |
+//! | `stored`    | keeps the INSERTs of a large request on disk                   |
+//! | `dump`      | sends a transaction that writes `sqlite_schema` to `/db/load`  |
+//! | `copy`      | records the open transaction, in case `dump` needs it          |
+//! | `batch`     | builds the body of a plain request                             |
+//! | `once`      | retries a write under an idempotency key                       |
 
 mod batch;
 mod copy;
@@ -45,33 +51,37 @@ pub(super) use replies::{SendError, SqlReplies};
 pub(super) use rules::{ErrorRule, PragmaRule, SendOptions, SqlRoute};
 pub(super) use statement::{InputStatement, SessionNeed};
 
-/// The SQL of a transaction in one request. The server never cuts a request short for another
-/// writer. It needs about three times the size in memory, and refuses more than 256 MiB.
+/// The most SQL that a transaction sends in one request. Large requests are preferred, because the
+/// server never interrupts a request for another writer. The server needs about three times the
+/// size in memory, and refuses more than 256 MiB.
 pub(super) const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 
-/// The statements of a transaction in one request: the server's default limit.
+/// The most statements that a transaction sends in one request. This is the server's default limit.
 pub(super) const TRANSACTION_STATEMENTS_MAX: usize = 1_000_000;
 
 pub(super) struct StatementSender {
     pub(super) stream: HranaStream,
     pub(super) pragmas: PragmaRule,
     once: OnceOptions,
-    /// What the input so far says of `PRAGMA foreign_keys`.
+    /// Whether the input's `PRAGMA foreign_keys` is meant for the cluster, judging by the input so
+    /// far.
     scope: ForeignKeysScope,
-    /// Whether the server has taken a read only at `/db/query`.
+    /// Whether the server has accepted this user's reads only at `/db/query`, and not at
+    /// `/db/request`.
     is_reader: bool,
     /// Whether the input has set `PRAGMA writable_schema`.
     is_schema_writable: bool,
-    /// The statements of a request. It shrinks when the server finds one too large.
+    /// The most statements per request. Shrinks when the server rejects a request as too large.
     statements_max: usize,
-    /// The same for [`ErrorRule::Stop`]. It also shrinks after an error, and then grows again.
-    /// Sending all the rest after each error would take quadratic time.
+    /// Replaces `statements_max` under [`ErrorRule::Stop`]. It also shrinks after an SQL error, and
+    /// then grows again, because resending all remaining statements after each error would take
+    /// quadratic time.
     window: usize,
 }
 
 /// The outcome of one request.
 pub(super) struct SentRequest {
-    /// How many of the given statements are dealt with.
+    /// How many of the given statements this request has consumed.
     pub(super) count: usize,
     pub(super) replies: Result<SqlReplies, SendError>,
 }
@@ -93,7 +103,7 @@ impl StatementSender {
     }
 
     pub(super) fn with_key(mut self, once: &OnceOptions) -> Self {
-        // A key belongs to one request, so nothing may go to a session.
+        // An idempotency key covers a single request, so sessions must not be used.
         self.stream.is_unsupported = once.is_on();
         Self { once: once.clone(), ..self }
     }
@@ -102,18 +112,20 @@ impl StatementSender {
         self.scope = ForeignKeysScope::default();
     }
 
-    /// Notes the next statement of the input, and returns whether it is to be sent.
+    /// Records the next statement of the input, and returns whether it should be sent.
     pub(super) fn admit(&mut self, statement: &InputStatement) -> bool {
         self.scope.follow(statement);
         !self.pragmas.skips(statement)
     }
 
-    /// Notes that the input does more than its statements.
+    /// Records that the input contains a dot-command, so that its `PRAGMA foreign_keys` applies
+    /// only to this input.
     pub(super) fn note_command(&mut self) {
         self.scope = ForeignKeysScope::ForInput;
     }
 
-    /// Sets the cluster if the input had nothing but `PRAGMA foreign_keys`, and says so.
+    /// If the input consisted only of `PRAGMA foreign_keys`, applies that setting to the whole
+    /// cluster and tells the user.
     pub(super) fn end_input(&mut self, session: &mut Session) -> Result<(), Failure> {
         let ForeignKeysScope::ForCluster(is_on) = self.scope else { return Ok(()) };
         request::set_cluster_keys(session, is_on)?;
@@ -122,7 +134,7 @@ impl StatementSender {
         Ok(())
     }
 
-    /// Sends one request with the first of the statements.
+    /// Sends one request with as many statements from the start of `unsent` as fit.
     pub(super) fn send(
         &mut self,
         session: &mut Session,
@@ -212,7 +224,7 @@ impl StatementSender {
         options: SendOptions<'_>,
     ) -> Result<SqlReplies, SendError> {
         let replies = self.send_as_text(session, pragma, options)?;
-        // A session has the setting that the cluster had when it began.
+        // A session keeps the setting that the cluster had when it began, so update it too.
         if self.stream.has_begun() {
             self.stream.run(&mut session.client, pragma, ErrorRule::Stop, &[])?;
         }

@@ -1,4 +1,7 @@
-//! `--once`: sends a write with an idempotency key, and repeats it until its outcome is known.
+//! `--once`: sends a write with an idempotency key, and retries it until its outcome is known.
+//!
+//! The server runs a request with a given key only once, and answers a repeat with the first
+//! result. A write whose response was lost can therefore be sent again, to any node.
 
 use std::ffi::OsStr;
 use std::io::{Cursor, Read as _};
@@ -23,10 +26,10 @@ use crate::{duration, os};
 /// The first and the longest pause between two attempts. An election takes about a second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// The last attempt gets this long, so that a healthy cluster can answer it.
+/// The minimum timeout of an attempt, so that a healthy cluster can answer even the last one.
 const ATTEMPT_MIN: Duration = Duration::from_secs(5);
 
-/// The key belongs to another request, so this one can never be done.
+/// The HTTP status for a key that belongs to a different request, so that this one can never run.
 const KEY_TAKEN: u16 = 422;
 
 const NO_KEYS: &str = "--once needs Quorlite 0.4.0 or later, on the node and on its leader; \
@@ -49,7 +52,7 @@ pub(in crate::client) struct OnceOptions {
     once_for: Duration,
 }
 
-/// A name that the header cannot carry is replaced by its hash.
+/// Parses the value of `--once`. A name that cannot be sent in the header is replaced by its hash.
 fn read_key(name: &OsStr) -> Result<String, &'static str> {
     match name.to_str() {
         Some("") => Err("a key cannot be empty"),
@@ -81,7 +84,7 @@ impl OnceOptions {
         Ok(())
     }
 
-    /// Says how to resolve an unknown outcome, unless the write has a key.
+    /// Appends advice on how to resolve an unknown outcome, unless the write had a key.
     pub(in crate::client) fn advise(&self, mut failure: Failure) -> Failure {
         if failure.status == Status::Unknown && !self.is_on() {
             failure.text += "; look with query --level strong, or write with --once";
@@ -89,7 +92,8 @@ impl OnceOptions {
         failure
     }
 
-    /// Sends a write for `db/execute` or `db/request`. `look` sees the successful response.
+    /// Sends a write for `db/execute` or `db/request`, with retries. `on_ok` is called with the
+    /// successful response before its body is read.
     pub(super) fn send(
         &self,
         session: &mut Session,
@@ -100,7 +104,8 @@ impl OnceOptions {
         let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
         let advice = format!("to settle it, repeat the command with --once={}", shell_word(&key));
         interrupt::set_progress_message(advice.clone());
-        // A server without keys knows no such path, and so cannot ignore the header.
+        // Use a separate path, so that a server without idempotency keys refuses the request
+        // instead of ignoring the header.
         let target = target.replacen("db/", "db/once/", 1);
         let headers = [("Idempotency-Key", format!("\"{key}\""))];
         let (began, mut is_in_doubt, mut failures) = (Instant::now(), false, 0);
@@ -138,7 +143,8 @@ impl OnceOptions {
     }
 }
 
-/// Returns the whole answer, or the failure and whether it settles the earlier attempts too.
+/// Sends the write once, and returns the whole response. On failure, the `bool` is true if the
+/// failure proves that the earlier attempts were not applied either.
 fn attempt(
     session: &mut Session,
     call: ClientCall<'_>,

@@ -1,4 +1,8 @@
-//! Gathers the statements of a request. Beyond a limit, INSERTs become [`StoredRows`].
+//! Collects the statements of the next request, with bounded memory.
+//!
+//! A large transaction is sent in as few requests as possible. Once the statements exceed a memory
+//! limit, each further run of consecutive INSERTs moves to a temporary file ([`StoredRows`]), and
+//! is represented in the list by a single *folded* statement. `unfold` reverses that.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,16 +14,18 @@ use crate::client::failure::Failure;
 use crate::client::spool::{Spool, not_kept};
 use crate::db::class::StatementClass;
 
-/// The memory of the statements that are never stored. A request outside a transaction has less.
+/// The memory that statements may use before INSERTs move to disk. Requests outside a transaction
+/// stay below it.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Default)]
 pub(in crate::client) struct PendingStatements {
     pub(in crate::client) list: Vec<InputStatement>,
-    /// The number of statements and the length of their SQL, with the stored ones.
+    /// The number of statements, including those on disk. `bytes` is the total length of their SQL.
     pub(in crate::client) count: usize,
     pub(in crate::client) bytes: usize,
-    /// The same for the INSERTs at the end of `list` that will be stored together.
+    /// The number of INSERTs at the end of `list` that will move to disk together. `run_bytes` is
+    /// the length of their SQL.
     run_count: usize,
     run_bytes: usize,
     may_have_rows: bool,
@@ -51,7 +57,7 @@ impl PendingStatements {
         self.may_have_rows
     }
 
-    /// Whether further rows would stay in memory, because the disk takes no more.
+    /// Whether further rows would stay in memory, because the temporary file cannot grow.
     pub(in crate::client) fn lacks_room(&self) -> bool {
         self.spool.as_ref().is_some_and(|spool| spool.borrow().check_room().is_err())
     }
@@ -71,7 +77,7 @@ impl PendingStatements {
     }
 }
 
-/// Returns the statements with each stored row as one of its own.
+/// Returns the statements with each folded one expanded into its individual INSERTs.
 pub(in crate::client) fn unfold(
     statements: &[InputStatement],
 ) -> Result<Vec<InputStatement>, Failure> {

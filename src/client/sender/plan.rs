@@ -1,30 +1,33 @@
-//! Chooses the statements of the next request, and their way. Does no I/O.
+//! Decides which statements go into the next request, and how that request is sent. Does no I/O.
 //!
-//! Statements go to the session. A query that needs nothing of it goes outside, where it has a read
-//! level and its rows are streamed.
+//! By default, statements go to the *session*, which keeps transactions and other state on the
+//! server like a SQLite connection. A query that does not depend on that state is sent as a *plain
+//! request* to rqlite's routes, where it has a read consistency level and its rows are streamed.
 
 use super::rules::{ErrorRule, PragmaRule, SendOptions};
 use super::statement::InputStatement;
 use super::stream::HranaStream;
 use crate::db::class::StatementClass;
 
+/// How the next request is sent, or why it cannot be.
 pub(super) enum Way {
     Session,
-    /// A plain request that does what the session would.
+    /// A plain request that has the same effect as the session would.
     Request,
-    /// A plain request with one text.
+    /// A plain request with all statements joined into one SQL string.
     Text,
-    /// `PRAGMA foreign_keys` for all clients.
+    /// A `PRAGMA foreign_keys` that applies to all clients of the cluster.
     Cluster,
-    /// None: the statements need the session that the server lacks.
+    /// Cannot be sent: the statements need a session, which the server does not support.
     NoSession,
-    /// None: the transaction must be one request, and its end has not come.
+    /// Cannot be sent: the transaction must be a single request, but its end has not been read yet.
     Unfinished,
-    /// None: the same, because of the pragma on this line.
+    /// Cannot be sent: the `PRAGMA foreign_keys` on this line needs the transaction to be a single
+    /// request, which is not possible.
     LatePragma(u64),
 }
 
-/// Returns the way of the first statements, and their number.
+/// Returns how to send the first statements of `unsent`, and how many of them to send.
 pub(super) fn next_request(
     stream: &HranaStream,
     unsent: &[InputStatement],
@@ -79,8 +82,9 @@ fn way_of_transaction(stream: &HranaStream, unsent: &[InputStatement], is_comple
     }
 }
 
-/// The line of a `PRAGMA foreign_keys` that may act inside the transaction of `--transaction`.
-/// A session ignores it there, and a DROP TABLE after an OFF could cascade.
+/// Returns the line of a `PRAGMA foreign_keys` that is meant to take effect inside the transaction
+/// that `--transaction` adds. A session would ignore the pragma there, so a DROP TABLE after an OFF
+/// could cascade.
 pub(super) fn late_pragma_line(
     stream: &HranaStream,
     unsent: &[InputStatement],
@@ -93,7 +97,7 @@ pub(super) fn late_pragma_line(
         StatementClass::ForeignKeys(is_on) => stream.foreign_keys != Some(is_on),
         _ => false,
     };
-    // At the end of the file, it has no statement to act on.
+    // A pragma at the end of the file is harmless, because no statement follows it.
     let end = if is_complete {
         unsent.iter().rposition(|it| !it.class.is_control())?
     } else {

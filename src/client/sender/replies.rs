@@ -1,4 +1,5 @@
-//! The results of a request, in one form for the session and for rqlite's routes.
+//! The results of a request to run SQL, in one form whether it went to a session (over Hrana) or to
+//! rqlite's stateless routes.
 
 use super::rules::ErrorRule;
 use super::stream::HranaOutcome;
@@ -6,17 +7,18 @@ use crate::client::failure::Failure;
 use crate::client::parts::ResponseParts;
 use crate::client::results::{Results, StatementReply};
 
-/// Why a whole request has no results.
+/// The reason why a request as a whole has no results.
 pub(in crate::client) enum SendError {
-    /// The server has no sessions. Nothing has run.
+    /// The server does not support sessions. Nothing has run.
     NoSessions,
     /// The request exceeds a limit of the server, and cannot be divided. Nothing has run.
     TooLarge(Failure),
-    /// Stored rows cannot go this way, and must come one by one. Nothing has run.
+    /// The request contains INSERTs that were folded into one statement on disk (`StoredRows`), and
+    /// cannot be sent in that form. The caller must `unfold` them. Nothing has run.
     Folded,
-    /// No request can do what this line asks for. Nothing was sent.
+    /// The statement on this line cannot be sent in any request. Nothing was sent.
     Unsendable(u64, Failure),
-    /// The session may be gone.
+    /// A request to the session has failed, and the session may be gone.
     SessionFailed(Failure),
     /// A request outside the session has failed.
     RequestFailed(Failure),
@@ -40,20 +42,21 @@ impl From<SendError> for Failure {
 pub(in crate::client) struct SqlReplies {
     source: ReplySource,
     errors: ErrorRule,
-    /// The statement of each result, if not all were sent as given. `None` is the sender's own.
+    /// For each result, the index of the caller's statement, or `None` for a statement that the
+    /// sender has added. Empty if the statements were sent as given.
     positions: Vec<Option<usize>>,
 }
 
 enum ReplySource {
     Steps(Vec<HranaOutcome>),
-    /// With the number of results that are due.
+    /// A streamed response, and the number of results that are expected.
     Parts(ResponseParts, usize),
 }
 
-/// Takes the position of a statement, and its result or a part of that.
+/// Receives the index of a statement, and its result or one part of that result.
 type ReplyReader<'r> = dyn FnMut(usize, &StatementReply<'_>) -> Result<(), Failure> + 'r;
 
-/// Sees each part of a response before its results are read.
+/// Inspects each part of a response before its results are read.
 type PartCheck<'c> = dyn FnMut(&Results<'_>) -> Result<(), Failure> + 'c;
 
 impl SqlReplies {
@@ -79,7 +82,8 @@ impl SqlReplies {
         matches!(steps.last(), Some(HranaOutcome::Failed(_)))
     }
 
-    /// Shows `each` the results. The outer failure is its own, and the inner one the response's.
+    /// Calls `each` with the results. The outer error comes from `each`, and the inner one from
+    /// reading the response.
     pub(in crate::client) fn read(
         self,
         each: &mut ReplyReader<'_>,

@@ -1,4 +1,9 @@
-//! Sends statements to rqlite's routes, where `PRAGMA foreign_keys` can reach the whole cluster.
+//! Sends statements outside a session, to rqlite's routes `/db/request`, `/db/query` and
+//! `/db/execute`.
+//!
+//! On these routes, `PRAGMA foreign_keys` can change the setting for all clients of the cluster.
+//! Much of this module therefore confines the pragma to the input that contains it, or warns the
+//! user when it has reached the cluster.
 
 use super::StatementSender;
 use super::batch::{CODES, SqlBatch};
@@ -36,7 +41,7 @@ impl StatementSender {
     }
 
     /// Sends the body of a batch with `count` statements. For [`SqlRoute::Execute`], `statements`
-    /// needs only its pragmas and one of the others.
+    /// need only contain the batch's pragmas and one of its other statements.
     pub(in crate::client) fn send_body(
         &mut self,
         session: &mut Session,
@@ -84,7 +89,8 @@ impl StatementSender {
         };
         let mut response =
             post(if fits_query && self.is_reader { SqlRoute::Query } else { route })?;
-        // `/db/request` comes first, because only the server knows whether a SELECT writes.
+        // Try `/db/request` first, because only the server knows whether a SELECT writes. Fall back
+        // to `/db/query` for a user who may only read.
         if fits_query && !self.is_reader && response.status == UNAUTHORISED {
             response = post(SqlRoute::Query)?;
             self.is_reader = response.status != UNAUTHORISED;
@@ -101,7 +107,7 @@ impl StatementSender {
         line: &[InputStatement],
         options: SendOptions<'_>,
     ) -> Result<SqlReplies, SendError> {
-        // The pragma was kept for a session, before the server said that it has none.
+        // The pragma was held back for a session, before it was known that the server has none.
         if let Some(is_on) = self.stream.foreign_keys {
             set_cluster_keys(session, is_on).map_err(SendError::RequestFailed)?;
             self.stream.foreign_keys = None;
@@ -123,7 +129,8 @@ impl StatementSender {
         self.send_batch(session, batch, line, options).map_err(SendError::RequestFailed)
     }
 
-    /// Does in one request what the session would do. A transaction must be whole.
+    /// Sends one request that has the same effect as running the statements in a session. A
+    /// transaction must be complete.
     pub(super) fn send_as_request(
         &mut self,
         session: &mut Session,
@@ -133,7 +140,7 @@ impl StatementSender {
         let nothing = SqlReplies::of_steps(Vec::new(), options.errors);
         match statements.last().map(|last| last.class) {
             Some(StatementClass::Rollback) => return Ok(nothing),
-            // Sent alone, it would affect all clients.
+            // Only remember the pragma, because sending it alone would affect all clients.
             Some(StatementClass::ForeignKeys(is_on)) if !options.errors.is_transaction() => {
                 self.stream.foreign_keys = Some(is_on);
                 return Ok(nothing);
@@ -144,7 +151,7 @@ impl StatementSender {
         if let Some(is_on) = self.stream.foreign_keys
             && statements.iter().any(needs_foreign_keys)
         {
-            // The server applies the pragma to one request if that is a transaction.
+            // The server confines the pragma to this request if the request is a transaction.
             options.errors = ErrorRule::ALL_OR_NOTHING;
             batch.push(&keys_pragma(is_on).sql, "", 1);
             positions.push(None);
@@ -205,7 +212,7 @@ fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_of
     }
     let has = match response.header(FOREIGN_KEYS_HEADER) {
         Some("off") if has_turned_keys_off => "has",
-        // An older server and the queue do not say what the pragma has done.
+        // An older server and the write queue do not report the effect of the pragma.
         None if may_turn_keys_off => "may have",
         Some(_) | None => return,
     };

@@ -1,40 +1,41 @@
-//! The policies that a command gives to the sender.
+//! The policies with which a command tells `StatementSender` how to send its SQL: what happens
+//! after an error, what pragmas apply to, and which route to use.
 
 use super::statement::InputStatement;
 
-/// What follows the error of a statement.
+/// What happens after a statement fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum ErrorRule {
     /// The later statements do not run. The caller may send them again.
     Stop,
     /// The later statements run.
     Continue,
-    /// The statements belong to one transaction, which fails whole. Only the error is reported.
-    /// `is_complete` says whether they reach to its end.
+    /// The statements belong to one transaction, which fails as a whole. Only the error is
+    /// reported. `is_complete` is true if the statements include the end of the transaction.
     FailTransaction { is_complete: bool },
-    /// The statements are one line of rqlite's shell, and one request. The error ends the line.
-    /// Only the last result is reported.
+    /// The statements are one input line, sent as one request as in rqlite's shell. An error skips
+    /// the rest of the line. Only the last result is reported.
     EndLine,
 }
 
-/// Where the SQL comes from, and so what its pragmas are meant for.
+/// The source of the SQL, which determines what its pragmas apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum PragmaRule {
-    /// An argument or a line at the prompt. As in rqlite, `foreign_keys` sets the cluster. Turning
-    /// them off causes a warning.
+    /// A command-line argument, or a line at the prompt. As in rqlite, `PRAGMA foreign_keys`
+    /// applies to the whole cluster. Turning it off causes a warning.
     Typed,
-    /// A file or a pipe. `foreign_keys=OFF` ends with it, unless it has nothing else. Pragmas that
-    /// tune a local file are skipped.
+    /// A file or a pipe. `PRAGMA foreign_keys=OFF` lasts until the end of the input, unless the
+    /// input contains nothing else. Pragmas that tune a local database file are skipped.
     OfFile,
-    /// A script for `sqlite3`. It relies on foreign keys being off at first, as when it drops a
-    /// table to rebuild it. Nothing sets the cluster.
+    /// A script for `sqlite3`. Such a script relies on foreign keys being off initially, for
+    /// example when it drops a table to rebuild it. No pragma affects the cluster.
     AsSqlite3,
 }
 
-/// Where statements go outside the session.
+/// The route for statements that are sent outside a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum SqlRoute {
-    /// For both kinds. The reads of a user who may not write go to `Query`.
+    /// For both reads and writes. The reads of a user who may not write fall back to `Query`.
     Request,
     Query,
     Execute,
@@ -44,7 +45,7 @@ pub(in crate::client) enum SqlRoute {
 pub(in crate::client) struct SendOptions<'a> {
     pub(in crate::client) errors: ErrorRule,
     pub(in crate::client) route: SqlRoute,
-    /// If false, a server without sessions gets the statements as plain requests.
+    /// If false, the statements are sent as ordinary requests when the server has no sessions.
     pub(in crate::client) needs_sessions: bool,
     pub(in crate::client) url_parameters: &'a [String],
 }

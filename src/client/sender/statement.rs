@@ -1,4 +1,8 @@
-//! What a statement does to a session, and what it needs of one.
+//! Classifies the statements of a script or the shell, so that the sender can decide how to send
+//! them.
+//!
+//! The main question is whether a statement needs a *session*: the server-side equivalent of a
+//! SQLite connection, which keeps counters, temporary objects and pragmas between requests.
 
 use std::borrow::Cow;
 use std::io;
@@ -9,44 +13,48 @@ use crate::db::lexer::{Token, non_blank};
 use crate::db::pragmas::{self, Pragma};
 use crate::db::scan::contains;
 
-/// The functions whose value comes from earlier statements.
+/// The SQL functions whose value depends on earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
 
 /// One statement of a script or of the shell.
 #[derive(Clone)]
 pub(in crate::client) struct InputStatement {
     pub(in crate::client) sql: String,
-    /// Its line in its file.
+    /// The line number in the input.
     pub(in crate::client) line: u64,
     pub(in crate::client) class: StatementClass,
     pub(in crate::client) need: Option<SessionNeed>,
-    /// Whether it begins on the line where the last statement ends.
+    /// Whether the statement begins on the line where the previous one ends.
     pub(in crate::client) is_joined: bool,
-    /// The values of its variables in Hrana's JSON, separated by commas.
+    /// The values of its parameters in the JSON format of Hrana (the session protocol), separated
+    /// by commas.
     pub(in crate::client) arguments: Option<String>,
-    /// Whether it is an INSERT of which only success or failure matters.
+    /// Whether this is an INSERT of which only success or failure matters, so that it can be
+    /// combined with others into one step of a session request.
     pub(in crate::client) may_share_step: bool,
-    /// Whether it changes `sqlite_schema` after `PRAGMA writable_schema`.
+    /// Whether the statement changes `sqlite_schema` after `PRAGMA writable_schema`.
     pub(in crate::client) writes_schema: bool,
-    /// The INSERTs that it stands for. Its own `sql` is then empty.
+    /// If set, this statement represents a run of INSERTs that are stored on disk, and `sql` is
+    /// empty.
     pub(in crate::client) stored: Option<Box<StoredRows>>,
 }
 
-/// Why a statement is wrong without a session.
+/// The reason why a statement would behave wrongly without a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum SessionNeed {
-    /// It reads what an earlier statement has counted.
+    /// It reads a counter, such as `changes()`, that an earlier statement has set.
     Counter,
-    /// It leaves something for later statements.
+    /// It creates state for later statements, such as a temporary table or a pragma setting.
     State,
 }
 
-/// Whom an input's `PRAGMA foreign_keys` is meant for.
+/// What the `PRAGMA foreign_keys` in an input is meant to apply to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ForeignKeysScope {
     #[default]
     Unset,
-    /// The input has nothing else, so the pragma would have no effect in its session.
+    /// The whole cluster, with this value. The input contains nothing else, so the pragma would
+    /// have no effect if it were confined to the input.
     ForCluster(bool),
     ForInput,
 }
@@ -69,22 +77,22 @@ impl InputStatement {
         }
     }
 
-    /// Its SQL, or that of its stored rows.
+    /// Returns the statement's SQL, or that of the stored INSERTs that it represents.
     pub(super) fn text(&self) -> io::Result<Cow<'_, str>> {
         self.stored.as_ref().map_or(Ok(Cow::from(&self.sql)), |rows| rows.sql().map(Cow::from))
     }
 
-    /// How many statements it stands for.
+    /// Returns how many statements this one represents.
     pub(in crate::client) fn count(&self) -> usize {
         self.stored.as_ref().map_or(1, |rows| rows.count)
     }
 
-    /// The line of the last of those.
+    /// Returns the line of the last statement that this one represents.
     pub(in crate::client) fn last_line(&self) -> u64 {
         self.stored.as_ref().map_or(self.line, |rows| rows.last_line)
     }
 
-    /// The value that it gives to `PRAGMA writable_schema`.
+    /// Returns the new value if the statement sets `PRAGMA writable_schema`.
     pub(in crate::client) fn writable_schema(&self) -> Option<bool> {
         match self.class.is_pragma().then(|| Pragma::of(&self.sql))?? {
             Pragma { name: "writable_schema", value, is_exact: true, .. } => {
@@ -94,7 +102,8 @@ impl InputStatement {
         }
     }
 
-    /// Whether it is an INSERT without rows. The rows of one request share a limit.
+    /// Whether this is an INSERT that returns no rows. That matters because all rows that one
+    /// request returns share a size limit.
     pub(in crate::client) fn is_plain_insert(&self) -> bool {
         self.class == StatementClass::Insert && !self.may_have_rows()
     }
@@ -105,18 +114,20 @@ impl InputStatement {
                 && tokens(&self.sql).any(|token| token.is_word("RETURNING")))
     }
 
-    /// Whether it is a pragma that SQL files have for a local database. It is skipped there.
+    /// Whether this is a pragma that tunes a local database file. Such pragmas are skipped in SQL
+    /// files.
     pub(super) fn tunes_file(&self) -> bool {
         self.class == StatementClass::Pragma
             && Pragma::of(&self.sql).is_some_and(Pragma::tunes_file)
     }
 
-    /// Whether it is BEGIN, COMMIT or ROLLBACK.
+    /// Whether this is BEGIN, COMMIT or ROLLBACK.
     pub(in crate::client) fn is_begin_or_end(&self) -> bool {
         self.class.is_begin() || self.class.is_end()
     }
 
-    /// Whether it may show a setting of the session: a pragma without `=`, or a query for one.
+    /// Whether the statement may read a setting of the session: a pragma without `=`, or a query of
+    /// `pragma_foreign_keys`.
     pub(in crate::client) fn shows_setting(&self) -> bool {
         match self.class {
             StatementClass::Pragma => !self.sql.contains('='),
@@ -127,7 +138,7 @@ impl InputStatement {
         }
     }
 
-    /// Whether it is a pragma for which rqlite's routes refuse the whole request.
+    /// Whether this is a pragma that makes rqlite's routes refuse the whole request.
     pub(in crate::client) fn is_forbidden(&self) -> bool {
         self.class == StatementClass::Pragma && crate::db::scan::disallowed_pragma(&self.sql)
     }
@@ -144,7 +155,7 @@ impl ForeignKeysScope {
         let shows = || Pragma::of(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
         *self = match (*self, statement.class) {
             (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,
-            // Off and on again is the frame of a migration.
+            // Turning them off and on again is the usual frame around a migration.
             (ForeignKeysScope::ForCluster(was_on), StatementClass::ForeignKeys(is_on))
                 if was_on != is_on =>
             {
@@ -166,12 +177,13 @@ impl SessionNeed {
     }
 }
 
-/// Whether a token names one of `names`, with or without quotes.
+/// Whether a token is one of `names`, with or without quotes.
 fn names(token: Token<'_>, names: &[&str]) -> bool {
     token.name().is_some_and(|name| names.iter().any(|it| name.eq_ignore_ascii_case(it)))
 }
 
-/// False if a value follows each opening parenthesis. The rows of a dump then need no lexer.
+/// A quick test for a call such as `changes()`. Returns false if a value follows every opening
+/// parenthesis, so that the rows of a dump need not be tokenised.
 fn may_have_empty_call(sql: &str) -> bool {
     let is_value = |next: &u8| next.is_ascii_alphanumeric() || matches!(next, b'\'' | b'"');
     let bytes = sql.as_bytes();

@@ -1,7 +1,7 @@
-//! Keeps the rows of a large transaction on disk until they are sent.
+//! Keeps the INSERTs of a large transaction in a temporary file until they are sent.
 //!
-//! Smaller requests would save the memory too. But between two requests, the server ends a
-//! transaction for which other writes have waited too long.
+//! Sending smaller requests would save the memory too. But between two requests, the server aborts
+//! a transaction if other writes have waited too long for it.
 
 use std::cell::RefCell;
 use std::io::{self, Read as _, Write as _};
@@ -9,13 +9,15 @@ use std::rc::Rc;
 
 use crate::client::spool::{Spool, SpoolReader};
 
-/// The length of a row's SQL, its line, and whether it is joined, as three `u64`.
+/// The size of a row's index record: the length of its SQL, its line, and its `is_joined` flag, as
+/// three `u64`.
 const PLACE_BYTES: usize = 24;
 
-/// One INSERT: its SQL, its line, and whether it begins where the last one ends.
+/// One INSERT: its SQL, its line, and whether it begins on the line where the previous one ends.
 pub(super) type PlacedRow<'s> = (&'s str, u64, bool);
 
-/// Consecutive INSERTs in a spool: the SQL of all, and then their places.
+/// Consecutive INSERTs in a spool (a temporary file): the SQL of all of them, followed by one index
+/// record for each.
 #[derive(Clone)]
 pub(in crate::client) struct StoredRows {
     spool: Rc<RefCell<Spool>>,

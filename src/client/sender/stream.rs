@@ -1,4 +1,11 @@
-//! A session on the server, over Hrana. It keeps what one connection of SQLite keeps.
+//! The client's side of a *session*: the server-side equivalent of a SQLite connection, which keeps
+//! a transaction, temporary tables and pragmas between requests.
+//!
+//! Sessions use Hrana, libSQL's HTTP protocol, which calls them streams. Each response contains a
+//! *baton*, the token that continues the session in the next request. A request is a batch of
+//! *steps*. A step is normally one statement, but as an extension many consecutive INSERTs can
+//! share one step. If an older server refuses that, the client falls back to one step per
+//! statement.
 
 use std::io::{self, Write as _};
 
@@ -22,44 +29,48 @@ use crate::db::class::StatementClass;
 use crate::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
 use crate::util::sql_cause::SqlCause;
 
-/// Fewer INSERTs get a step each, which spares an older server a refused request.
+/// A shorter run of INSERTs gets one step each, which avoids a refused request on an older server.
 const SHARED_STATEMENTS_MIN: usize = 16;
 
-/// A step takes no more INSERTs once it has this much SQL, which both sides copy.
+/// The most SQL in a step that INSERTs share. It is limited because both sides copy the text.
 pub(super) const SHARED_BYTES_MAX: usize = 64 << 10;
 
-/// The client's side of a session. The server begins it with the first request.
+/// The client's view of a session. The server opens the session with the first request.
 #[derive(Default)]
 pub(in crate::client) struct HranaStream {
     baton: Option<String>,
-    /// Whether a transaction is open, or is lost and not rolled back yet.
+    /// Whether a transaction is open, or has been lost and not rolled back yet.
     pub(in crate::client) is_open: bool,
-    /// Whether the last request has met a lost transaction, or was killed.
+    /// Whether the last request found its transaction lost, or was killed.
     pub(in crate::client) has_lost_transaction: bool,
-    /// Whether the server has said that it has no sessions.
+    /// Whether sessions cannot be used, normally because the server has reported that it has none.
     pub(in crate::client) is_unsupported: bool,
     /// Whether the server has refused a step with several INSERTs.
     needs_single_steps: bool,
-    /// Why the server has refused the last request as a whole, if that has a code.
+    /// The error code, if any, with which the server refused the last request as a whole.
     pub(in crate::client) last_error: Option<ErrorCode>,
-    /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
+    /// Whether the session may have temporary objects or pragmas, which a query outside it would
+    /// miss.
     has_state: bool,
-    /// The last `PRAGMA foreign_keys = ...` outside a transaction.
+    /// The value of the last `PRAGMA foreign_keys = ...` outside a transaction.
     pub(super) foreign_keys: Option<bool>,
-    /// Whether the user has asked for one transaction around all statements, that pragma included.
+    /// Whether the user has asked for one transaction around all statements, including any
+    /// `PRAGMA foreign_keys`.
     pub(in crate::client) is_wrapped: bool,
-    /// Words an HTTP error from its status line and its text, instead of the usual way.
+    /// Overrides how the message for an HTTP error is built from its status line and its text.
     pub(in crate::client) format_error: Option<fn(&str, &str) -> String>,
     last_insert_id: Option<i64>,
-    /// How many of the stored rows that have failed in the last request were done before.
+    /// If a run of INSERTs from disk (`StoredRows`) failed in the last request, how many of them
+    /// succeeded before the error.
     pub(in crate::client) stored_rows_done: usize,
-    /// The open transaction, if a load could repeat it.
+    /// The SQL of the open transaction, for as long as `/db/load` could run it instead. See
+    /// `sender::dump`.
     pub(super) copy: Option<TransactionCopy>,
 }
 
 /// The result of a statement that has run.
 pub(super) enum HranaOutcome {
-    /// A response of `/db/query` with one result.
+    /// Rows, converted to the form of a `/db/query` response with one result.
     Rows(ResponseBody),
     Done(WriteCounts),
     Failed(StatementError),
@@ -112,8 +123,8 @@ impl HranaStream {
         }
     }
 
-    /// Whether a statement gives the same outside the session. There it has a read level, and its
-    /// rows are streamed.
+    /// Whether a statement gives the same result outside the session. That is preferable, because
+    /// there it has a read consistency level and its rows are streamed.
     pub(in crate::client) fn can_run_outside(&self, statement: &InputStatement) -> bool {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
         match statement {
@@ -128,8 +139,8 @@ impl HranaStream {
         self.baton.is_some() || (self.foreign_keys.is_some() && !self.is_unsupported)
     }
 
-    /// Runs statements in one request, and returns a step for each that has run. `url_parameters`
-    /// are those of `/db/query` that shape results.
+    /// Runs statements in one request, and returns an outcome for each statement that has run.
+    /// `url_parameters` are the parameters of `/db/query` that control the format of results.
     pub(super) fn run(
         &mut self,
         client: &mut Client,
@@ -168,7 +179,8 @@ impl HranaStream {
         errors: ErrorRule,
         url_parameters: &[String],
     ) -> Result<Vec<HranaOutcome>, SendError> {
-        // A script that only reads after this pragma needs no leader.
+        // Only remember the pragma before the session has begun, so that a script that then only
+        // reads needs no leader.
         if let ([InputStatement { class: StatementClass::ForeignKeys(is_on), .. }], None) =
             (statements, &self.baton)
         {
@@ -192,7 +204,7 @@ impl HranaStream {
         let may_be_older =
             response.status == 400 && (has_stored || groups.len() < statements.len());
         let bytes = match self.accept(response) {
-            // An older server cannot parse the body, so nothing has run.
+            // An older server cannot parse steps with several INSERTs, so nothing has run.
             Err(SendError::SessionFailed(why)) if may_be_older && why.status == Status::Refused => {
                 self.needs_single_steps = true;
                 return self.exchange(client, statements, errors, url_parameters);
@@ -210,7 +222,7 @@ impl HranaStream {
         let reply: PipelineReply<'_> = serde_json::from_slice(&bytes).map_err(|_| odd())?;
         let (PipelineItem { response: batch }, PipelineItem { response: autocommit }) =
             reply.results;
-        // A null baton would make the next statement begin a new session unnoticed.
+        // A null baton would make the next statement silently begin a new session.
         self.baton = Some(reply.baton.ok_or_else(odd)?);
         if !self.is_open
             && autocommit.is_autocommit
@@ -239,7 +251,7 @@ impl HranaStream {
             foreign_keys,
             ..
         } = std::mem::take(self);
-        // Without its `foreign_keys=OFF`, the rest of a migration would cascade.
+        // Keep `foreign_keys`, because the rest of a migration would cascade without its OFF.
         (self.is_unsupported, self.format_error, self.foreign_keys) =
             (is_unsupported, format_error, foreign_keys);
         if cancel::is_pressed() {
@@ -257,7 +269,8 @@ impl HranaStream {
         }
     }
 
-    /// The value of [`FOREIGN_KEYS_HEADER`]. Without it, a new session would enforce foreign keys.
+    /// Returns the value of [`FOREIGN_KEYS_HEADER`]. Without that header, a new session would
+    /// enforce foreign keys.
     fn keys_setting(&self) -> &'static str {
         match self.foreign_keys {
             None => "cluster",
@@ -297,7 +310,7 @@ impl HranaStream {
         Ok(body)
     }
 
-    /// Returns the body of a successful answer.
+    /// Returns the body of a successful response, or classifies the error.
     fn accept(&mut self, response: ServerResponse) -> Result<Vec<u8>, SendError> {
         let (status, lacks_route) = (response.status, response.lacks_route());
         let error_code = response.error_code();
@@ -319,6 +332,8 @@ impl HranaStream {
         })
     }
 
+    /// Converts the results of the steps into one outcome per statement. Returns `None` if the
+    /// response is malformed.
     fn steps(
         &mut self,
         all: BatchSteps<'_>,
@@ -355,8 +370,8 @@ impl HranaStream {
         Some(steps)
     }
 
-    /// A statement must print the same in and outside a session, so rows get the form of
-    /// `/db/query`.
+    /// Converts the result of one step. Rows get the form of `/db/query`, so that a statement
+    /// prints the same inside and outside a session.
     fn step(&mut self, result: &RawValue, query: &str) -> Option<HranaOutcome> {
         let found: HranaResult = serde_json::from_str(result.get()).ok()?;
         if let Some(id) = &found.last_insert_rowid {
@@ -381,7 +396,8 @@ impl HranaStream {
     }
 }
 
-/// Returns the statements of each step. A step and its result cost more than an INSERT itself.
+/// Groups the statements into steps. INSERTs are combined because the overhead of a step and its
+/// result exceeds the cost of the INSERT itself.
 fn group_into_steps(mut rest: &[InputStatement], may_share: bool) -> Vec<&[InputStatement]> {
     let mut groups = Vec::new();
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! The table of dot-commands, used for lookup, help and completion.
+//! The table of the shell's dot-commands, used for lookup, help and completion.
 
 use std::io::Write as _;
 

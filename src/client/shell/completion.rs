@@ -1,4 +1,5 @@
-//! Tab completion of dot-commands, their arguments, keywords, tables and columns.
+//! Tab completion in the shell, for dot-commands, their arguments, SQL keywords, tables and
+//! columns.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -124,10 +125,10 @@ fn begins(word: &str, prefix: &str) -> bool {
     word.get(..prefix.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(prefix))
 }
 
-/// Names in a folder; a folder's name ends in a slash.
+/// Lists the names in a directory. The name of a subdirectory ends in a slash.
 fn files(folder: &str) -> impl Iterator<Item = String> {
     let folder = if folder.is_empty() { "." } else { folder };
-    // A folder that cannot be read has nothing to offer.
+    // An unreadable directory yields no candidates.
     let found = fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
     let named = found.filter_map(|entry| {
         let is_folder = entry.path().is_dir();
@@ -166,7 +167,7 @@ fn complete_sql(typed: &str, sql: &str, columns: &ColumnsByTable) -> (usize, Vec
             words.extend(keywords(prefix));
         }
     }
-    // The quotes need not be typed.
+    // Match a quoted name even if the user has not typed the quote.
     let fits = |word: &String| begins(word.trim_start_matches('"'), prefix);
     (prefix.len(), words.into_iter().filter(fits).collect())
 }

@@ -1,4 +1,4 @@
-//! The terminal session, with line editing, history and completion.
+//! The shell's interactive mode on a terminal, with line editing, history and completion.
 //!
 //! An incomplete statement continues on the next line. A DELETE or UPDATE without WHERE waits for
 //! its semicolon, because the WHERE may follow. An empty line sends the statement and Ctrl-C
@@ -74,7 +74,7 @@ fn open(shell: &Shell<'_>, history: &LineHistory) -> rustyline::Result<LineEdito
     let config = Config::builder().completion_type(CompletionType::List).build();
     let mut lines = LineEditor::with_history(config, MemHistory::new())?;
     lines.set_max_history_size(history.entries_max.max(1))?;
-    // Serial consoles get no more control sequences than needed.
+    // Avoid unnecessary control sequences, for the sake of serial consoles.
     lines.enable_synchronized_output(false);
     lines.set_helper(Some(helper));
     for entry in history.entries() {
@@ -87,7 +87,7 @@ fn broken(error: &ReadlineError) -> Failure {
     Failure::local_file(format!("cannot read from the terminal: {error}"))
 }
 
-/// The next statement or dot-command; `None` ends the session.
+/// Reads the next statement or dot-command. Returns `None` if the user ends the session.
 fn read(lines: &mut LineEditor, prompt: &str) -> Result<Option<String>, Failure> {
     let continued = format!("{CONTINUED:>width$}", width = prompt.len());
     let mut text = String::new();

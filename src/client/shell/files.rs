@@ -1,4 +1,5 @@
-//! Commands that copy the database to files and back, and that read files of commands.
+//! The shell's dot-commands that work with files: `.backup`, `.dump`, `.restore`, `.boot` and
+//! `.read`.
 
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
@@ -82,7 +83,8 @@ fn file(argument: &str, missing: &str) -> Result<PathBuf, ShellError> {
     if argument.is_empty() { Err(usage(missing)) } else { Ok(PathBuf::from(argument)) }
 }
 
-/// Writes a verified backup, or a dump if `sql_of` is set.
+/// Writes a verified backup, or an SQL dump if `dump_tables` is set. An empty list means all
+/// tables.
 fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> ShellResult {
     let copied = backup::to_file(path, sql_of, shell.session);
     crate::client::interrupt::forget_published();
@@ -93,7 +95,8 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Shel
     Ok(copied?)
 }
 
-/// Here `-` is a file, because standard input has the commands.
+/// Opens and checks a file to load. Here `-` is an ordinary file name, because standard input
+/// carries the shell's commands.
 fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
     let raw = RawInput::at(path).map_err(|error| Failure::local(path.display(), &error))?;
     CheckedInput::new(raw, FilesBeside::AllowEdits, session)
@@ -117,7 +120,8 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     for outcome in &results.results {
         match outcome {
             results::StatementReply::Failed(text) => {
-                // The error goes to standard output, as in rqlite's shell, so the advice is apart.
+                // The error goes to standard output as in rqlite's shell, so print the advice
+                // separately on standard error.
                 if is_name_clash(&text.message) {
                     print_error(replace_advice(path, shell.session));
                 }
@@ -138,7 +142,7 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
 }
 
 /// Returns SQL that restores the server's `foreign_keys` setting, which dumps turn off. It starts
-/// with a semicolon, because the file's last statement may lack one.
+/// with a semicolon, because the file's last statement may not have one.
 fn foreign_keys(shell: &mut Shell<'_>) -> Result<Vec<u8>, Failure> {
     let bytes = shell.get("status?key=store")?.bytes()?;
     let store: Value = serde_json::from_slice(&bytes).unwrap_or_default();

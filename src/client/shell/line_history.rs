@@ -11,7 +11,7 @@ use crate::client::screen;
 use crate::os::fs::{self, OpenOptions};
 use crate::storage::durable::TemporaryPath;
 
-/// The file, in the home folder.
+/// The name of the file in the home directory.
 const FILE_NAME: &str = ".quorlite_history";
 
 /// The default history size. The first of `ENTRIES_VARIABLES` that is set overrides it.
@@ -49,7 +49,7 @@ impl LineHistory {
         LineHistory { path: None, entries_max }
     }
 
-    /// All entries, the oldest first; none where they cannot be read.
+    /// Returns all entries, oldest first, or none if the file cannot be read.
     pub(super) fn entries(&self) -> Vec<String> {
         // Reading a FIFO or a device might never end.
         let path = self.path.as_ref().filter(|path| path.is_file());
@@ -60,7 +60,8 @@ impl LineHistory {
     /// Adds a line as the newest entry.
     pub(super) fn add(&self, line: &str) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
-        // People link the file to the null device to keep no history. That must not be replaced.
+        // Users link the file to `/dev/null` to disable the history, and that device must not be
+        // replaced.
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("the history is not a regular file"));
         }

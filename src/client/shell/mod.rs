@@ -1,4 +1,4 @@
-//! The shell, which runs SQL and dot-commands.
+//! The client's shell, which runs SQL and dot-commands.
 //!
 //! Its three modes differ in how they read input and handle errors:
 //!
@@ -8,21 +8,21 @@
 //! | batch    | `--batch`, or `shell` without a terminal    | on stderr; exits with status |
 //! | terminal | input and output are terminals              | on stdout; session continues |
 //!
-//! Piped mode matches rqlite's shell byte for byte, including banner, prompts and status, so
+//! Piped mode matches rqlite's shell byte for byte, including banner, prompts and status, so that
 //! programs that drive that shell keep working. The only difference is that statements may span
 //! lines. Scripts should prefer commands or batch mode.
 //!
 //! | file           | purpose                                                      |
 //! |----------------|--------------------------------------------------------------|
 //! | `commands`     | the table of dot-commands, and `.help`                       |
-//! | `options`      | settings                                                     |
-//! | `statement`    | runs SQL and prints results; the session and its transaction |
-//! | `node`         | commands about nodes and the cluster; JSON as indented text  |
-//! | `files`        | backup, restore and `.read`                                  |
-//! | `script`       | runs the items of an input; reads one without semicolons     |
-//! | `editor`       | the terminal session                                         |
+//! | `options`      | the shell's settings                                         |
+//! | `statement`    | runs SQL, prints results and tracks the transaction          |
+//! | `node`         | dot-commands about nodes and the cluster                     |
+//! | `files`        | `.backup`, `.dump`, `.restore`, `.boot` and `.read`          |
+//! | `script`       | runs files and pipes; splits input without semicolons        |
+//! | `editor`       | line editing on a terminal                                   |
 //! | `completion`   | tab completion                                               |
-//! | `line_history` | the file of typed lines                                      |
+//! | `line_history` | the history file of typed lines                              |
 //! | `schema_cache` | table and column names for completion                        |
 
 mod commands;
@@ -50,8 +50,8 @@ use super::{screen, terminal};
 struct Shell<'s> {
     session: &'s mut Session,
     sender: StatementSender,
-    /// Whether a transaction could not begin, or an error has rolled it back. Its other statements
-    /// are refused, because each would commit by itself.
+    /// Whether a transaction could not begin, or an error has rolled it back. Its remaining
+    /// statements are refused, because each would otherwise commit by itself.
     has_failed_transaction: bool,
     input: Input,
     options: ShellOptions,
@@ -60,7 +60,7 @@ struct Shell<'s> {
     is_over: bool,
     /// Whether the completion cache may be stale.
     is_schema_changed: bool,
-    /// The status of a failure that came after some of its statement's rows were printed.
+    /// The exit status of a failure that occurred after some of its statement's rows were printed.
     incomplete: Option<Status>,
 }
 
@@ -80,7 +80,8 @@ enum ShellError {
     Sql(Failure),
     #[error(transparent)]
     Other(#[from] Failure),
-    /// The server has no sessions, so the statement waits until the rest of its file is checked.
+    /// The server has no sessions. Before this statement runs, the rest of its file must be checked
+    /// for statements that need one.
     #[error("this {}", statement::NO_SESSIONS)]
     Unchecked,
 }
@@ -105,15 +106,16 @@ impl<'s> Shell<'s> {
         }
     }
 
-    /// Prints the banner once a node responds. An error such as 401 shows at the first statement.
+    /// Prints the banner once a node responds. An HTTP error such as 401 is ignored here, and
+    /// appears at the first statement.
     fn welcome(&mut self) -> Result<(), Failure> {
         let answer = self.session.client.get("status")?;
         let version = answer.header("x-rqlite-version").unwrap_or("unknown").to_owned();
-        // Read so that the connection can be used again.
+        // Read the body so that the connection can be reused.
         answer.bytes()?;
         let scheme = self.session.client.settings().scheme.name();
         let node = self.session.client.node();
-        // A script that reads the output may look for rqlite's words.
+        // A script that reads the output may look for rqlite's exact banner.
         let name = if io::stdout().is_terminal() { "Quorlite shell" } else { "rqlite CLI" };
         writeln!(
             self.session.output,
@@ -129,13 +131,13 @@ impl<'s> Shell<'s> {
         Ok(self.session.output.flush()?)
     }
 
-    /// Whether the statement was typed or piped in, and comes from no file or batch.
+    /// Whether the current statement was typed or piped in, and is not part of a file or a batch.
     fn is_at_prompt(&self) -> bool {
         self.error_mode == ErrorMode::Lenient && self.input.depth == 0
     }
 
-    /// The prompt names the current node, which changes on failover. An open transaction comes
-    /// before it, because programs wait for `host:port> `.
+    /// Returns the prompt. It shows the current node, which changes on failover. The transaction
+    /// indicator comes first, because programs wait for a prompt that ends with `host:port> `.
     fn prompt(&self) -> String {
         let state = if self.is_in_transaction() { "(transaction) " } else { "" };
         format!("{state}{}> ", self.session.client.node())
@@ -214,7 +216,7 @@ impl<'s> Shell<'s> {
 }
 
 impl Drop for Shell<'_> {
-    /// An open transaction would keep other writers waiting.
+    /// Closes the server session, because an open transaction would keep other writers waiting.
     fn drop(&mut self) {
         self.leave().into_iter().for_each(terminal::warn);
     }
@@ -254,7 +256,7 @@ impl From<ShellError> for Failure {
     }
 }
 
-/// An argument that is missing or wrong, in rqlite's words.
+/// Returns the error for a missing or invalid argument. Callers use rqlite's wording.
 fn usage(text: impl Into<String>) -> ShellError {
     ShellError::Other(Failure::usage(text))
 }
@@ -310,7 +312,7 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
             "As in rqlite, errors leave the status at 0. For a script, use: quorlite --batch";
         shell.session.terminal.remark(text);
     }
-    // Status 0 would make the rows before an error look like a whole result.
+    // With status 0, the rows printed before an error would look like a complete result.
     shell.incomplete.map_or(Ok(()), |status| Err(Failure::silent(status)))
 }
 

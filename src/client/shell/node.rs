@@ -1,4 +1,4 @@
-//! The dot-commands about nodes and the cluster.
+//! The shell's dot-commands about nodes and the cluster, such as `.status`, `.nodes` and `.remove`.
 //!
 //! They print JSON as rqlite's shell does: indented `key: value` lines, and arrays in Go's syntax.
 
@@ -146,7 +146,8 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 fn settings_of(client: &Client, url: &str) -> Result<ConnectionSettings, BadAddress> {
     let used = client.settings();
     let (scheme, node) = parse_node_url(used.scheme, url)?;
-    // As with a redirect, a node that has the password may name others that get it.
+    // As with a redirect, a node that is trusted with the password may refer us to other nodes,
+    // which then receive it too.
     let user = used.user_for(client.node()).cloned();
     Ok(ConnectionSettings {
         scheme,

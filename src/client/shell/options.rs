@@ -25,8 +25,8 @@ pub(super) struct ShellOptions {
     pub(super) timer: bool,
 }
 
-/// The names that `.mode` accepts. The first four are rqlite's. A format is shown by its first
-/// name.
+/// The names that `.mode` accepts. The first four are rqlite's. If a format has several names, the
+/// first is displayed.
 pub(super) const MODES: [(&str, RowFormat); 9] = [
     ("column", RowFormat::Table),
     ("csv", RowFormat::Csv),
@@ -39,7 +39,7 @@ pub(super) const MODES: [(&str, RowFormat); 9] = [
     ("table", RowFormat::Table),
 ];
 
-/// The table that rows are inserted into in mode `insert`, as sqlite3 calls it.
+/// The table name in the output of mode `insert`, as in sqlite3.
 const INSERT_TABLE: &str = "table";
 
 impl ShellOptions {

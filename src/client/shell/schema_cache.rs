@@ -1,6 +1,6 @@
-//! Fetches and caches table and column names for completion, on demand.
+//! Fetches and caches table and column names for the shell's tab completion, on demand.
 //!
-//! If the node is slow or refuses, no names are offered until the cache expires.
+//! If the node is slow or refuses the query, no names are offered until the cache expires.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,7 +46,7 @@ impl SchemaNameCache {
         SchemaNameCache { settings, columns: ColumnsByTable::new(), asked: None }
     }
 
-    /// Switches to `node`. Invalidates the cache if that is another one, or if it `is_stale`.
+    /// Switches to `node`. Invalidates the cache if the node has changed, or if `is_stale` is set.
     pub(super) fn follow(&mut self, node: &str, is_stale: bool) {
         if is_stale || self.settings.nodes != [node] {
             (self.settings.nodes, self.asked) = (vec![node.to_owned()], None);

@@ -1,11 +1,13 @@
-//! The shell as a dialect of the interpreter, and a reader of input that may lack semicolons.
+//! Runs the shell's non-interactive input: implements `Dialect` (the hooks of
+//! `client::interpreter`) for the shell, and splits input that may have no semicolons into
+//! statements.
 //!
-//! rqlite's shell runs each line at once, even a `DELETE` in a trigger body. Here an incomplete
-//! statement waits for the next line. A complete one without a semicolon may also continue, for
-//! example with `WHERE`. It ends if the next line starts with a statement keyword.
+//! rqlite's shell runs each line immediately, even a `DELETE` in a trigger body. Here, an
+//! incomplete statement waits for the next line. A complete statement without a semicolon may also
+//! continue, for example with `WHERE`. It ends if the next line starts with a statement keyword.
 //!
-//! A program may send one line and wait for the result. So the shell waits indefinitely for such a
-//! continuation only if running early could change the wrong rows.
+//! A program may send one line and then wait for the result. The shell therefore waits only briefly
+//! for such a continuation, unless running the statement early could change the wrong rows.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
@@ -24,14 +26,15 @@ use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Token, non_blank};
 use crate::db::splitter::{Splitter, invalid};
 
-/// How long to wait for a continuation. Enough for a piped file, and too short to notice.
+/// How long to wait for a continuation line: long enough for a piped file, and too short to notice.
 const GRACE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-/// Budget for reparsing a growing statement, about a second of work. Beyond it only a semicolon
-/// ends the statement.
+/// The budget for reparsing a growing statement, about a second of work. Once it is used up, only a
+/// semicolon ends the statement.
 const PARSED_BYTES_MAX: usize = 32 << 20;
 
-/// Larger than a chunk of [`SqlText`], so that no pending line stays hidden in its buffer.
+/// The size of the read buffer. It is larger than a chunk of [`SqlText`], so that no pending line
+/// stays hidden in that reader's own buffer.
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// Keywords that start a statement.
@@ -43,7 +46,7 @@ impl Dialect for Shell<'_> {
         &mut self.input
     }
 
-    /// Only strict mode stops at the first error.
+    /// Runs a statement or dot-command. Only strict mode stops at the first error.
     fn run_item(&mut self, item: InputItem) -> Result<(), Failure> {
         let outcome = if item.kind == ItemKind::Command {
             self.run_line(&item.text)
@@ -85,12 +88,13 @@ fn check_needs_no_session(name: &str, statement: &InputStatement) -> Result<(), 
     Err(Failure::refused(format!("{name}, line {}: {what} {NO_SESSIONS}", statement.line)))
 }
 
-/// An input whose statements end with semicolons. The shell holds nothing back, so needs no pauses.
+/// Returns an input whose statements end with semicolons. It yields no pauses, because the shell
+/// runs each statement immediately.
 pub(super) fn by_semicolon(name: &str, source: Box<dyn Read>) -> Input {
     Input::new(name, source, Syntax::Shell, || false)
 }
 
-/// An input without semicolons: each statement ends where the next one begins.
+/// Returns an input without semicolons, in which each statement ends where the next one begins.
 pub(super) fn by_line(name: &str, source: Box<dyn Read>) -> Input {
     let (mut lines, place) = (LineJoiner::of(source), name.to_owned());
     let item = |(number, text): (usize, String)| {
@@ -103,10 +107,10 @@ pub(super) fn by_line(name: &str, source: Box<dyn Read>) -> Input {
     Input::of_items(name, Box::new(std::iter::from_fn(next)))
 }
 
-/// The lines of an input.
+/// Joins the lines of an input into statements, with or without semicolons.
 pub(super) struct LineJoiner<'r> {
     source: BufReader<SqlText<Box<dyn Read + 'r>>>,
-    /// Polls for more input. `None` if reading never blocks.
+    /// Polls whether more input arrives soon. `None` if reading never blocks.
     is_coming: Option<fn() -> bool>,
     /// Lines read ahead but not yet returned.
     ahead: VecDeque<String>,
@@ -172,7 +176,7 @@ impl<'r> LineJoiner<'r> {
     }
 
     /// Reads up to the next line that is not blank or a comment. Returns these lines if they
-    /// continue `text`, and otherwise pushes them back.
+    /// continue `text`. Otherwise pushes them back and returns `None`.
     fn rest_of(&mut self, text: &str) -> io::Result<Option<String>> {
         let mut found: Vec<String> = Vec::new();
         let mut held = text.len();
@@ -203,7 +207,8 @@ impl<'r> LineJoiner<'r> {
         Ok(None)
     }
 
-    /// A line without its end; `None` at the end of the input. Its statement has `held` bytes so far.
+    /// Returns the next line without its newline, or `None` at the end of the input. `held` is the
+    /// length of the statement so far, for the length limit.
     fn line(&mut self, held: usize) -> io::Result<Option<String>> {
         if let Some(line) = self.ahead.pop_front() {
             self.count += 1;

@@ -1,4 +1,9 @@
-//! Runs the shell's statements in its session, prints their results, and guards its transaction.
+//! Runs the shell's SQL statements, prints their results, and tracks the state of its transaction.
+//!
+//! Statements run in a *session*, the server-side equivalent of a SQLite connection. The main
+//! invariant is that a statement that the user meant for a transaction never runs in autocommit
+//! mode. If the transaction fails to begin or is rolled back by an error, further statements are
+//! refused until COMMIT or ROLLBACK.
 
 use std::io::Write as _;
 
@@ -19,7 +24,7 @@ use crate::db::lexer::{Kind, Tokens};
 use crate::db::splitter::Splitter;
 use crate::util::error_code::ErrorCode;
 
-/// Why `--batch` and the shell cannot run a transaction on an old server, and what can.
+/// The end of the error message for a transaction on a server that is too old for sessions.
 pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none: upgrade all \
                                       nodes, or use `quorlite script --transaction FILE`";
 
@@ -45,7 +50,7 @@ pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     send(shell, SqlRoute::Query, "SELECT sql FROM sqlite_master")
 }
 
-/// Runs one line. `route` is for statements that need nothing of the session.
+/// Runs one input line. `route` is used for statements that can run outside the session.
 fn send(shell: &mut Shell<'_>, route: SqlRoute, sql: &str) -> ShellResult {
     let mut pieces = Splitter::pieces(sql);
     // A lone semicolon has a result too.
@@ -57,7 +62,8 @@ fn send(shell: &mut Shell<'_>, route: SqlRoute, sql: &str) -> ShellResult {
     }
     line.retain(|statement| shell.sender.admit(statement));
     let Some(last) = line.last() else { return Ok(()) };
-    // For other statements the server repeats the counts of the previous write.
+    // Show a row count only for statements that change rows. For others, the server repeats the
+    // count of the previous write.
     let counts = last.class.changes_rows();
     // Set even on error, because the write may have been applied.
     shell.is_schema_changed |= !line.iter().all(|it| it.class.is_read());
@@ -94,7 +100,8 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
         parameters.push(format!("level={}", name_of(&options.consistency)));
     }
     parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
-    // A batch exports values as the commands do. Elsewhere they look as in rqlite's shell.
+    // Batch mode exports values as the one-shot commands do. The other modes show them as rqlite's
+    // shell does.
     if shell.error_mode == ErrorMode::Strict || options.mode == RowFormat::Insert {
         parameters.extend(options.style(false, false).parameters().map(str::to_owned));
     }
@@ -162,8 +169,9 @@ impl Shell<'_> {
         self.sender.stream.is_open || self.has_failed_transaction
     }
 
-    /// After an SQL error, keeps the next lines out of a transaction that is not theirs, and out of
-    /// autocommit if they are meant for a transaction.
+    /// Updates the transaction state after an SQL error. Rolls back a transaction that the failed
+    /// line was meant to both begin and end, so that later lines do not join it. Marks the
+    /// transaction as failed if later lines expect one and none is open.
     fn guard_transaction(&mut self, line: &[InputStatement], was_open: bool) -> ShellResult {
         let stays_open = stays_open(line);
         let is_whole = !was_open && !stays_open && line.iter().any(|it| it.class.begins());
@@ -188,7 +196,8 @@ impl Shell<'_> {
         if self.is_in_transaction() { Ok(()) } else { Ok(self.sender.end_input(self.session)?) }
     }
 
-    /// Lets the user go on after a whole request has failed, but never in autocommit by mistake.
+    /// Lets the user continue after a whole request has failed, but never in autocommit mode by
+    /// mistake.
     fn recover(&mut self, statements: &[InputStatement], mut failure: Failure) -> ShellError {
         let is_unknown = failure.status == Status::Unknown;
         let code = self.sender.stream.last_error;
@@ -199,7 +208,8 @@ impl Shell<'_> {
             Some(StatementClass::Commit) => is_unknown,
             _ => false,
         };
-        // A statement that was meant for a temporary table could meet a lasting one of that name.
+        // A statement that was meant for a lost temporary table could hit a permanent table of the
+        // same name.
         let lacks_tables = is_over && code == Some(ErrorCode::TemporaryTablesLost);
         if is_over {
             self.sender.stream.close(&mut self.session.client);
@@ -211,7 +221,8 @@ impl Shell<'_> {
         ShellError::Other(failure)
     }
 
-    /// Answers statements that the user meant for a transaction which is not open.
+    /// Refuses statements that the user meant for a transaction that has failed. COMMIT and
+    /// ROLLBACK clear the failed state, and only ROLLBACK succeeds.
     fn refuse(&mut self, statements: &[InputStatement]) -> ShellResult {
         let class = statements.last().map(|it| it.class);
         self.has_failed_transaction =
@@ -232,7 +243,8 @@ impl Shell<'_> {
         if self.is_in_transaction() { Err(ShellError::Sql(Failure::refused(text))) } else { Ok(()) }
     }
 
-    /// Ends the session. Returns what to tell the user if that has rolled a transaction back.
+    /// Ends the server session. Returns a message for the user if that has rolled a transaction
+    /// back.
     pub(super) fn leave(&mut self) -> Option<&'static str> {
         let was_open = self.is_in_transaction();
         self.sender.stream.close(&mut self.session.client);

@@ -1,4 +1,5 @@
-//! The `schema` and `tables` commands.
+//! The `schema` and `tables` commands, which print the CREATE statements and the table names from
+//! `sqlite_schema`. Also looks up a table's columns for `import`.
 
 use std::io::Write as _;
 
@@ -75,7 +76,8 @@ impl TablesCommand {
     }
 }
 
-/// The columns of a table, each with its declared type; none where there is no such table.
+/// Returns the name and declared type of each column. The list is empty if the table does not
+/// exist.
 pub(super) fn columns(
     session: &mut Session,
     table: &str,

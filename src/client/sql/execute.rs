@@ -1,4 +1,9 @@
-//! `execute`: SQL that writes.
+//! The `execute` command, which runs SQL that writes and prints what each statement changed.
+//!
+//! The SQL normally goes to the server as one request. Standard input that one request cannot
+//! handle (more than `SQL_BYTES_MAX` bytes, too many statements, or a dump that writes to
+//! `sqlite_schema`) is run by the `script` command's code instead, unless an option such as
+//! `--queue` or `--once` requires a single request.
 
 use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
@@ -61,25 +66,29 @@ pub(in crate::client) struct ExecuteCommand {
     printing: PrintOptions,
 }
 
-/// One request, with what is needed of its statements afterwards.
+/// The body of one request, and the facts about its statements that are needed to send it and to
+/// print its results.
 struct ExecuteRequest {
     body: Spool,
     classes: Vec<StatementClass>,
-    /// The pragmas, and the first of the other statements.
+    /// All pragmas, and the first statement that is not a pragma.
     outline: Vec<InputStatement>,
     /// Whether a statement fills a table from a query.
     copies_rows: bool,
 }
 
 impl ExecuteRequest {
-    /// Every dump opens with `PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;`, and lists its rows.
+    /// Whether the SQL looks like a dump. Every dump begins with
+    /// `PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;`, and inserts literal rows instead of copying
+    /// them with a query.
     fn may_be_dump(&self) -> bool {
         matches!(self.classes[..], [StatementClass::ForeignKeys(false), StatementClass::Begin, ..])
             && tokens(&self.outline[1].sql).any(|token| token.is_word("TRANSACTION"))
             && !self.copies_rows
     }
 
-    /// Whether it is a dump that our server takes only in other ways.
+    /// Whether the SQL is a dump that the server does not accept as one request, because it has too
+    /// many statements or writes to `sqlite_schema` in a transaction.
     fn needs_script(&self) -> bool {
         let writes_schema = self.outline.iter().any(|it| it.writable_schema() == Some(true));
         self.classes.len() > TRANSACTION_STATEMENTS_MAX
@@ -126,6 +135,8 @@ impl ExecuteCommand {
         if self.transaction { ErrorRule::ALL_OR_NOTHING } else { ErrorRule::Continue }
     }
 
+    /// Splits `text` into statements and builds the request body. `values` holds the parameters as
+    /// JSON.
     fn request(&self, text: &Spool, values: &str) -> Result<ExecuteRequest, Failure> {
         let (mut body, mut classes, mut outline) = (Spool::new(), Vec::new(), Vec::new());
         let (mut fits, mut has_other, mut copies_rows) = (Ok(()), false, false);
@@ -162,7 +173,9 @@ impl ExecuteCommand {
             url_parameters.push(format!("timeout={}ns", timeout.as_nanos()));
         }
         let options = SendOptions::new(self.errors(), SqlRoute::Execute, &url_parameters);
-        // A migration may turn the keys off in one call, and drop a parent table in the next.
+        // Only in a dump does `PRAGMA foreign_keys=OFF` end with the input. Otherwise it changes
+        // the cluster's setting, because a migration may turn foreign keys off in one invocation
+        // and drop a parent table in the next.
         let pragmas = if request.may_be_dump() { self.pragmas() } else { PragmaRule::Typed };
         let mut sender = StatementSender::new(pragmas).with_key(&self.once);
         let count = classes.len();
@@ -193,7 +206,9 @@ impl ExecuteCommand {
     }
 }
 
-/// The counters of AUTOINCREMENT do not count, because `diff --sql` sets them with a query.
+/// Whether the statement is an `INSERT ... SELECT` or a `CREATE TABLE ... AS SELECT`. Inserts into
+/// `sqlite_sequence` are ignored, because `diff --sql` sets the AUTOINCREMENT counters with a
+/// query.
 fn fills_table_from_query(statement: &InputStatement) -> bool {
     let words = || tokens(&statement.sql);
     let may_fill = match statement.class {

@@ -1,4 +1,5 @@
-//! The options that choose the consistency level of a read.
+//! The options `--level` and `--freshness`, which choose the consistency level of a read. The
+//! commands that read share them.
 
 use std::time::Duration;
 

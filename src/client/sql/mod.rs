@@ -1,19 +1,22 @@
-//! The commands that run SQL.
+//! The subcommands of the `quorlite` client that run SQL, and the code that they share.
 //!
-//! | file         | purpose                                       |
-//! |--------------|-----------------------------------------------|
-//! | query        | SQL that reads                                |
-//! | watch        | SQL that reads, again after each change       |
-//! | execute      | SQL that writes                               |
-//! | script       | many statements from a file                   |
-//! | sqlite3      | the dot-commands and formats of `sqlite3`     |
-//! | catalog      | schema and tables                             |
-//! | import       | CSV or JSON Lines into a table                |
-//! | record_limit | the size limit of one imported record         |
-//! | source       | input from arguments, files or standard input |
-//! | parameters   | values for the `?` and `:name` of a statement |
-//! | level        | read consistency options                      |
-//! | printing     | output options                                |
+//! Each subcommand reads SQL or data from its arguments, a file or standard input, sends it to the
+//! cluster over the HTTP API, and prints the results.
+//!
+//! | file         | purpose                                                   |
+//! |--------------|-----------------------------------------------------------|
+//! | query        | runs read-only SQL                                        |
+//! | watch        | prints a query's result again whenever it changes         |
+//! | execute      | runs SQL that writes                                      |
+//! | script       | runs many statements from a file                          |
+//! | sqlite3      | emulates the dot-commands and output modes of `sqlite3`   |
+//! | catalog      | the `schema` and `tables` commands                        |
+//! | import       | inserts CSV or JSON into a table                          |
+//! | record_limit | the size limit of one imported record                     |
+//! | source       | reads input from arguments, files or standard input       |
+//! | parameters   | values for the `?` and `:name` parameters of a statement  |
+//! | level        | read consistency options                                  |
+//! | printing     | output options                                            |
 
 mod catalog;
 mod execute;

@@ -1,8 +1,10 @@
-//! Values for the `?` and `:name` of a statement.
+//! Turns the PARAM arguments of `query`, `execute` and `watch` into values for the `?` and `:name`
+//! parameters of a statement, and checks that each parameter has exactly one value.
 //!
-//! Numbers are sent as numbers. Otherwise `length(x) < ?` would always be true, because SQLite
-//! sorts numbers before text. Values that would not round-trip, such as 01234 or 1.10, are sent as
-//! text, which a numeric column still converts. `--json-params` gives explicit types.
+//! Command-line arguments have no types. An argument that looks like a number is sent as a number,
+//! because otherwise `length(x) < ?` would always be true: SQLite sorts numbers before text. Values
+//! that would not round-trip, such as 01234 or 1.10, are sent as text, which a numeric column still
+//! converts. `--json-params` lets the user specify the types.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +50,7 @@ impl ParameterOptions {
         Ok(if self.named { format!(",{{{fields}}}") } else { format!(",{fields}") })
     }
 
-    /// Checks that no value is missing or surplus.
+    /// Checks that each parameter of `sql` has a value, and that there are no extra values.
     pub(super) fn check(&self, sql: &str) -> Result<(), Failure> {
         let placeholders = Placeholders::by(sql);
         let fault =
@@ -112,7 +114,7 @@ impl ParameterOptions {
         if let Ok(text) = serde_json::from_str::<String>(value.get()) {
             refuse_blob(given, &text)?;
         }
-        // The raw JSON keeps every digit.
+        // Send the JSON as it was given, so that a number keeps all its digits.
         Ok(value.get().to_owned())
     }
 }
@@ -120,7 +122,7 @@ impl ParameterOptions {
 /// The parameters that a statement has, as SQLite numbers them.
 #[derive(Debug, Default, PartialEq)]
 struct Placeholders<'a> {
-    /// The highest number.
+    /// The highest parameter number, which is the number of positional values needed.
     positions: usize,
     /// The names of `:x`, `@x` and `$x` without the prefix, in order.
     names: Vec<&'a str>,
@@ -156,7 +158,7 @@ pub(in crate::client) fn parameter_count(sql: &str) -> usize {
     Placeholders::by(sql).positions
 }
 
-/// The name in NAME=VALUE.
+/// Returns the name in `NAME=VALUE`, without a leading `:`, `@` or `$`.
 fn name(given: &str) -> &str {
     bare(given.split_once('=').map_or(given, |(name, _)| name))
 }
@@ -181,12 +183,13 @@ fn is_number(given: &str) -> bool {
         && (whole == "0" || !whole.starts_with('0'))
         && (part == "0" || !part.ends_with('0'))
         && whole.len() + part.len() <= REAL_DIGITS_MAX
-        // Smaller ones are written with an exponent, and zero has no sign.
+        // SQLite prints smaller numbers with an exponent, and prints zero without a sign.
         && (whole != "0" || !part.starts_with("0000"))
         && given != "-0.0"
 }
 
-/// Refuses a text that would not arrive as text.
+/// Refuses text that looks like a blob literal such as `x'00FF'`, because the server would bind it
+/// as a blob.
 fn refuse_blob(given: &str, text: &str) -> Result<(), Failure> {
     if hex_literal(text).is_none() {
         return Ok(());

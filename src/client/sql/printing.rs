@@ -1,4 +1,5 @@
-//! The output options, and printing of results.
+//! The output options that the SQL commands share, such as `--format`, and the printing of rows,
+//! timings and statement errors.
 
 use std::io::Write as _;
 
@@ -99,7 +100,8 @@ pub(super) fn print_rows(
     Ok(())
 }
 
-/// Says what the output of rows has lost, and their timing if requested.
+/// Reports whether the printed rows differ from the stored values, and prints their timing if it
+/// was requested.
 pub(super) fn report_loss_and_timing(
     session: &Session,
     printer: &mut Printer,
@@ -121,8 +123,11 @@ pub(super) fn print_seconds(session: &Session, seconds: Option<f64>) {
     }
 }
 
-/// Prints the results of `count` statements, and errors with their statement number. With a single
-/// statement, its error is returned instead. `check` sees each part before it is printed.
+/// Prints the results of `count` statements, and each error with its statement number. If there is
+/// only one statement, its error is returned instead.
+///
+/// `check` is called with each part of the response before that part is printed. `print_counts`
+/// prints the outcome of a write, given the statement's index.
 pub(super) fn print_all(
     session: &mut Session,
     style: &RowStyle,

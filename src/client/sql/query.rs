@@ -1,4 +1,10 @@
-//! `query`: SQL that reads.
+//! The `query` command, which runs read-only SQL and prints the rows.
+//!
+//! The SQL normally runs on the cluster's current data. With `--in` it runs on a local backup file.
+//! With `--at` or `--before` it runs on a historical state, which either a node serves from its
+//! undo log or the client rebuilds locally from the archive (the log entries that are stored with
+//! the backups). A local query produces the same response format as the server, so all cases share
+//! the printing code.
 
 use std::io::{self, Read as _};
 use std::panic::resume_unwind;
@@ -23,7 +29,8 @@ use crate::client::sender::{
 use crate::client::session::Session;
 use crate::os;
 
-/// The stack of a query of a file: as much as a main thread has, because SQLite recurses.
+/// The stack size of the thread that queries a local file. It equals that of a main thread, because
+/// SQLite recurses.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Help text below the options.
@@ -73,7 +80,8 @@ impl QueryCommand {
                     Ok(parts) => return print(session, &style, (of_parts(parts), count)),
                     Err(failure) => failure,
                 };
-                // Whoever can read the archive needs no permission to query it.
+                // If the node's query failed, fall back to the archive. A user who can read the
+                // archive needs no permission to query it.
                 Some(LocalDatabase::past(&self.past.archived(&state, session).ok_or(failure)?)?)
             }
             (_, Some(state)) => Some(state.open(session)?),
@@ -93,7 +101,7 @@ impl QueryCommand {
     }
 }
 
-/// Has a node query a past state.
+/// Sends the query to a node, to run on a historical state.
 fn of_past(
     session: &mut Session,
     batch: SqlBatch,
@@ -107,7 +115,8 @@ fn of_past(
     Ok(ResponseParts::of_success(state.send(call, &mut session.client)?, SideEffect::None))
 }
 
-/// Has a thread query a file.
+/// Runs the query on a local file in a new thread, and returns the response as it streams through a
+/// pipe.
 fn of_file(
     batch: SqlBatch,
     file: &LocalDatabase,
@@ -143,7 +152,8 @@ fn print(
     })
 }
 
-/// Fails if the style promises the stored text, and the server has not given it.
+/// Fails if the output style promises exact values, but the server did not return the stored bytes
+/// of some text.
 pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(), Failure> {
     let mut losses = results.rows().filter_map(|rows| ExportLoss::of(style, rows));
     let Some(loss) = losses.find(|loss| matches!(loss, ExportLoss::Bytes(_))) else {
@@ -168,7 +178,7 @@ pub(super) fn batch(
     Ok((batch, statements))
 }
 
-/// Refuses parameters for several statements.
+/// Fails if parameters are given and there is more than one statement.
 pub(super) fn check_single(count: usize, parameters: &ParameterOptions) -> Result<(), Failure> {
     if count > 1 && !parameters.is_empty() {
         return Err(Failure::usage("parameters are for a single statement, and there are several"));

@@ -1,21 +1,24 @@
 //! Limits the size of one record of an import: a CSV row, a JSON line or an array element.
 //!
 //! An unclosed quote turns the rest of a file into one record, and a failed allocation aborts the
-//! program. Readers therefore call [`check`] while a record grows. It asks the allocator instead of
-//! estimating the free memory, so that a large record is refused only if it would not fit.
+//! program. Readers therefore call [`check`] while a record grows. The check tries an allocation
+//! instead of estimating the free memory, so that a large record is refused only if it really would
+//! not fit.
 
 use crate::client::statement_limit::has_memory_for;
 
 /// The limit if memory is plentiful, so that an unclosed quote in a huge file is reported quickly.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
-/// How much a record may grow between two checks. It is one buffer of input.
+/// How much a record may grow between two checks. This is the size of one input buffer.
 pub(super) const CHECK_INTERVAL_BYTES: usize = 64 << 10;
 
-/// A record of this size fits wherever the client starts.
+/// A record up to this size needs no memory check, because it fits on any host that can start the
+/// client.
 const SMALL_RECORD_BYTES: usize = 1 << 20;
 
-/// A record is copied into a statement, whose buffer may double, and from there into a request.
+/// How many times a record's size must be available. A record is copied into a statement, whose
+/// buffer may double, and from there into a request.
 const RESERVED_COPIES: usize = 3;
 
 #[derive(Debug, thiserror::Error)]

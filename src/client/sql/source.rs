@@ -1,6 +1,8 @@
-//! Reads SQL and files named on the command line.
+//! Opens the input of the SQL commands: SQL from an argument or standard input, and files named on
+//! the command line.
 //!
-//! `-` means standard input. Omitted SQL is also read from there, unless it is a terminal.
+//! `-` means standard input. If the SQL argument is omitted, the SQL is also read from standard
+//! input, unless that is a terminal.
 
 use std::cell::RefCell;
 use std::io::{self, IsTerminal as _, Read};
@@ -27,7 +29,8 @@ pub(super) const SQL_BYTES_MAX: u64 = 64 << 20;
 /// pragmas (pragma.html).
 const NO_OP: &str = "PRAGMA skipped";
 
-/// What the pragmas of the given SQL are meant for.
+/// Returns how to treat the pragmas in the SQL argument `sql`: standard input counts as a file, and
+/// an argument as typed SQL.
 pub(super) fn pragma_rule(sql: Option<&str>) -> PragmaRule {
     if matches!(sql, None | Some("-")) { PragmaRule::OfFile } else { PragmaRule::Typed }
 }
@@ -53,7 +56,8 @@ pub(super) fn statements(sql: Option<&str>) -> Result<Vec<InputStatement>, Failu
     Ok(found)
 }
 
-/// Shows `each` the statements of one request. There is at least one.
+/// Splits the SQL of one request into statements, and calls `each` for every one. Fails if there is
+/// no statement, or if the SQL exceeds `SQL_BYTES_MAX`.
 pub(super) fn split(
     source: &mut dyn Read,
     pragmas: PragmaRule,
@@ -92,7 +96,7 @@ pub(super) fn bad_sql(error: &io::Error) -> Failure {
     }
 }
 
-/// Whether standard input has more to read, or gets it within `time`.
+/// Whether standard input is readable, or becomes readable within `time`.
 pub(in crate::client) fn is_stdin_ready(time: &Timespec) -> bool {
     let stdin = io::stdin();
     let mut wanted = [PollFd::from_borrowed_fd(stdin.as_fd(), PollFlags::IN)];
@@ -106,7 +110,8 @@ pub(super) struct InputFile {
     pub(super) name: String,
     /// The size, for a regular file.
     bytes: Option<u64>,
-    /// Whether a read may have to wait for a writer now.
+    /// Returns whether a read could block at this moment, waiting for the program that writes the
+    /// input.
     pub(super) may_wait: fn() -> bool,
     reader: Box<dyn Read>,
     progress: SharedProgress,

@@ -1,7 +1,8 @@
-//! `watch`: prints a result again whenever it changes.
+//! The `watch` command, which prints the result of a query again whenever it changes.
 //!
-//! The server does the waiting. Each request names the last result by its tag, so any node can
-//! take the next one.
+//! It uses long polling: each request carries the ETag of the last result, and the server responds
+//! when the result differs or the wait is over. The server needs no other state, so any node can
+//! answer the next request, and the command survives restarts and leader changes.
 
 use std::io::Write as _;
 use std::process::Command;
@@ -22,16 +23,16 @@ use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::duration;
 
-/// How long one request waits. Proxies commonly give up after a minute of silence.
+/// How long the server may hold one request. Proxies commonly give up after a minute of silence.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// How long after `--timeout` the last response may still arrive.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Least time from a request that brought nothing new to the next one.
+/// The minimum time between the start of a request that returned nothing new and the next request.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Least time between two results.
+/// The minimum time between two results.
 const RESULT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Help text below the options.
@@ -74,11 +75,11 @@ pub(in crate::client) struct WatchCommand {
     printing: PrintOptions,
 }
 
-/// The request that is repeated.
+/// A long-polling request, which is repeated with the ETag of its last result.
 pub(in crate::client) struct WatchRequest {
     target: String,
     body: Vec<u8>,
-    /// The tag of the last result.
+    /// The ETag of the last result.
     tag: Option<String>,
 }
 
@@ -116,7 +117,8 @@ impl WatchCommand {
                     session.client.next_node();
                 }
             }
-            // A result such as that of random() is new each time.
+            // Pause even after a new result, because a query such as `SELECT random()` has a new
+            // result every time.
             let pause = if is_news { RESULT_INTERVAL_MIN } else { ASK_EVERY };
             sleep(pause.saturating_sub(asked.elapsed()).min(left()));
             if left().is_zero() {
@@ -125,7 +127,8 @@ impl WatchCommand {
         }
     }
 
-    /// Returns the request, and the number of its statements. The condition is the last one.
+    /// Returns the request, and the number of its statements. The condition of `--until`, if any,
+    /// is the last statement.
     fn request(&self, style: &RowStyle) -> Result<(WatchRequest, usize), Failure> {
         let mut asked = vec!["transaction".to_owned()];
         asked.extend(self.levels.parameters()?);
@@ -140,7 +143,7 @@ impl WatchCommand {
                 return Err(Failure::usage("--until takes one statement"));
             };
             ParameterOptions::default().check(condition)?;
-            // The line end closes a comment.
+            // The newline before the closing parenthesis ends any trailing `--` comment.
             let condition = condition.trim_end().trim_end_matches(';');
             batch.push(&format!("SELECT ({condition}\n) IS TRUE AS met"), "", 1);
         }
@@ -148,7 +151,8 @@ impl WatchCommand {
         Ok((WatchRequest::new(target, batch.into_body()), count))
     }
 
-    /// Prints the rows unless they are those in `shown`. Returns whether the wait is over.
+    /// Prints the rows unless they equal those in `shown`, and updates `shown`. Returns whether
+    /// `--until` or `--once` is satisfied.
     fn show(
         &self,
         session: &mut Session,
@@ -160,7 +164,7 @@ impl WatchCommand {
         let mut all: Vec<_> = results.rows().collect();
         let is_true = |rows: &Rows<'_>| rows.values.iter().flatten().any(|cell| cell.get() == "1");
         let is_met = self.until.is_some() && all.pop().is_some_and(is_true);
-        // The tag also changes with the condition.
+        // Compare the rows themselves, because the ETag also changes when only the condition does.
         let now = all.iter().map(|rows| format!("{:?}{:?}", rows.columns, rows.values)).collect();
         let before = shown.replace(now);
         let is_due = before != *shown && (before.is_some() || !self.once);
@@ -170,6 +174,7 @@ impl WatchCommand {
         Ok(is_met || self.once && is_due)
     }
 
+    /// Prints the rows, or passes them to the command of `--exec`.
     fn deliver(
         &self,
         session: &mut Session,
@@ -183,7 +188,8 @@ impl WatchCommand {
             printing::report_loss_and_timing(session, &mut printer, style, rows);
         }
         let Some(command) = &self.exec else {
-            // A reader must learn that the rows are gone, and some formats print nothing then.
+            // Some formats print nothing for an empty result. Print an empty line then, so that a
+            // reader learns that the rows are gone.
             session.output.write_all(if text.is_empty() { b"\n" } else { &text })?;
             return Ok(session.output.flush()?);
         };
@@ -207,12 +213,13 @@ impl WatchCommand {
 }
 
 impl WatchRequest {
-    /// `target` ends with a parameter.
+    /// `target` must already have a query parameter, because more are appended with `&`.
     pub(in crate::client) fn new(target: String, body: Vec<u8>) -> Self {
         Self { target, body, tag: None }
     }
 
-    /// Returns the result if it is new. It waits for that, but no longer than `left`.
+    /// Sends the request once, and waits no longer than `left` for a change. Returns the result if
+    /// it is new, and `None` otherwise.
     pub(in crate::client) fn poll(
         &mut self,
         session: &mut Session,
@@ -231,7 +238,7 @@ impl WatchRequest {
         let response = match response.successful() {
             Ok(response) => response,
             Err(failure) if is_proxy_alone => return Err(Failure::unreachable(failure.text)),
-            // The error of a statement comes with an error status.
+            // A statement's error arrives with an HTTP error status, but is returned as a result.
             Err(failure) => {
                 let bytes = failure.text.clone().into_bytes();
                 let body = ResponseBody::of_part(bytes, SideEffect::None, PartPosition::default());
@@ -253,7 +260,7 @@ impl WatchRequest {
         Ok(is_new.then_some(received))
     }
 
-    /// Like `poll`, but the error of a statement is a failure.
+    /// Like `poll`, but returns a statement's error as a failure.
     fn poll_rows(
         &mut self,
         session: &mut Session,

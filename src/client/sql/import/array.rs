@@ -1,23 +1,26 @@
-//! Cuts a JSON array into its elements while it is read, so that its size has no limit.
+//! Splits a JSON array into its elements while it is being read, so that `import` can handle an
+//! array of any size.
 //!
-//! Only the brackets and the quotes count here. The reader of an element checks the rest.
+//! The splitter tracks only brackets, quotes and the commas between elements. The rest of the
+//! syntax is checked when each element is parsed.
 
 use std::io::{self, BufRead};
 
 use super::options::LineRanges;
 use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarge};
 
-/// The place in the file.
+/// The splitter's position in the file, and the element that it is reading.
 #[derive(Default)]
 pub(super) struct ArraySplitter {
-    /// The open brackets, with that of the array itself.
+    /// The number of open brackets and braces, including the array's own bracket.
     depth: usize,
     lines_ended: u64,
-    /// The element so far. It is kept here because the input may pause within it.
+    /// The bytes of the current element. They are kept between calls because the input may pause in
+    /// the middle of an element.
     text: Vec<u8>,
     is_quoted: bool,
     is_escaped: bool,
-    /// Where the latest element begins, or the fault is.
+    /// The line on which the latest element begins, or on which an error was found.
     pub(super) line: u64,
 }
 
@@ -34,12 +37,13 @@ pub(super) enum BadArray {
 }
 
 impl ArraySplitter {
-    /// The last line before the next element.
+    /// Returns the number of the last line before the next element.
     pub(super) fn lines_done(&self) -> u64 {
         if self.text.is_empty() { self.lines_ended } else { self.line - 1 }
     }
 
-    /// Returns the text of the next element.
+    /// Returns the text of the next element, or `None` at the end of the input. Ignores the lines
+    /// in `skipped`.
     pub(super) fn next(
         &mut self,
         source: impl BufRead,

@@ -1,9 +1,10 @@
-//! Reads column names from the header line, and finds the columns that people mean by them.
+//! Reads column names from the header line of an imported file, and matches them to the columns of
+//! the table. Matching is tolerant, so that the header `Sold On` finds the column `sold_on`.
 
 use super::csv::CsvRecord;
 use super::options::not_utf8;
 
-/// A table has columns of these names without listing them.
+/// Implicit columns, which a table can have without declaring them.
 const UNLISTED: [&str; 4] = ["rowid", "_rowid_", "oid", "docid"];
 
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +31,7 @@ pub(super) fn names(header: &CsvRecord) -> Result<Vec<String>, BadHeader> {
             return Err(BadHeader::Unnamed(index + 1));
         }
         let name = if field.1 { name } else { name.trim_matches([' ', '\t']) };
-        // SQLite would silently use only one of the two.
+        // SQLite would silently use only one of two columns with the same name.
         if names.iter().any(|other| other.eq_ignore_ascii_case(name)) {
             return Err(BadHeader::SameName(name.to_owned()));
         }
@@ -39,8 +40,9 @@ pub(super) fn names(header: &CsvRecord) -> Result<Vec<String>, BadHeader> {
     Ok(names)
 }
 
-/// Returns the column of this name, or else the only one that differs just in case, blanks, `-`
-/// and `_`.
+/// Returns the column called `name`, or else the only column that differs from it just in case,
+/// whitespace, `-` and `_`. The name of an implicit column such as `rowid` must match exactly,
+/// apart from case.
 pub(super) fn find_column<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str> {
     let is_named = |column: &&str| column.eq_ignore_ascii_case(name);
     if let Some(exact) = columns.iter().copied().find(is_named) {
@@ -57,7 +59,7 @@ pub(super) fn find_column<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str
     if is_ambiguous { None } else { Some(first) }
 }
 
-/// Whether an INSERT can fill a column by this name.
+/// Whether `name` matches one of `columns` or an implicit column, so that an INSERT can fill it.
 pub(super) fn is_column(name: &str, columns: &[&str]) -> bool {
     find_column(name, columns).is_some() || UNLISTED.iter().any(|it| it.eq_ignore_ascii_case(name))
 }

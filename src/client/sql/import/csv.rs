@@ -1,7 +1,11 @@
-//! A streaming CSV parser (RFC 4180).
+//! A streaming CSV parser (RFC 4180) for `import`.
 //!
-//! It is handwritten to report each record's line number and whether a field was quoted. Quoting
-//! distinguishes empty text from NULL.
+//! It is handwritten so that it can report each record's line number and whether a field was
+//! quoted. Quoting distinguishes empty text from NULL.
+//!
+//! The parser is a state machine that consumes one byte at a time. When a pipe has no more data for
+//! now, its read returns `WouldBlock` (a *pause*). The parser then keeps the partial record, and
+//! resumes it on the next call.
 
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -10,14 +14,14 @@ use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarg
 
 const OPEN_QUOTE: &str = "a quote that begins here has no end";
 
-/// One record.
+/// The fields of one CSV record, which may span several lines.
 #[derive(Debug, Default)]
 pub(super) struct CsvRecord {
     /// All fields, concatenated.
     bytes: Vec<u8>,
     /// The end offset of each field, and whether it was quoted.
     ends: Vec<(usize, bool)>,
-    /// The line it begins on; the first is 1.
+    /// The line on which the record begins, counted from 1.
     pub(super) line: u64,
 }
 
@@ -47,14 +51,14 @@ pub(super) struct CsvDialect {
     pub(super) first_line: u64,
 }
 
-/// Records of a file.
+/// Reads the records of a CSV file one at a time.
 pub(super) struct CsvReader<R> {
     source: BufReader<R>,
     pub(super) dialect: CsvDialect,
     skipped: LineRanges,
     /// The line that is read next.
     pub(super) line: u64,
-    /// The record within which the input has paused.
+    /// The partial record and the parser's state, if the input paused in the middle of a record.
     unfinished: Option<(CsvRecord, FieldState)>,
 }
 
@@ -65,6 +69,7 @@ enum FieldState {
     Start,
     /// After leading blanks. They belong to the field unless a quote follows.
     Blank,
+    /// Inside an unquoted field.
     Bare,
     Quoted,
     /// After a closing quote, or the first quote of an escaped pair.
@@ -88,12 +93,12 @@ impl<R: Read> CsvReader<R> {
         }
     }
 
-    /// Leaves out these lines, which need not be CSV.
+    /// Makes the reader skip these lines, which need not be valid CSV.
     pub(super) fn without(self, skipped: &LineRanges) -> CsvReader<R> {
         CsvReader { skipped: skipped.clone(), ..self }
     }
 
-    /// Whether all of the file was read.
+    /// Whether the whole input has been read. Waits through pauses to find out.
     pub(super) fn is_at_end(&mut self) -> bool {
         loop {
             match self.source.fill_buf() {
@@ -103,12 +108,13 @@ impl<R: Read> CsvReader<R> {
         }
     }
 
-    /// The last line before the next record.
+    /// Returns the number of the last line before the next record.
     pub(super) fn lines_done(&self) -> u64 {
         self.unfinished.as_ref().map_or(self.line, |(record, _)| record.line) - 1
     }
 
-    /// Reads the next record into `record`; false at the end, and at a pause of the input.
+    /// Reads the next record into `record`. Returns false at the end of the input, and when the
+    /// input pauses.
     pub(super) fn next(&mut self, record: &mut CsvRecord) -> Result<bool, CsvError> {
         match self.parse(record) {
             Err(CsvError::File(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
@@ -124,7 +130,8 @@ impl<R: Read> CsvReader<R> {
         Ok(())
     }
 
-    /// Takes up the unfinished record, or else begins one.
+    /// Resumes the unfinished record, or else begins a new record. Returns the state to continue
+    /// in.
     fn begin(&mut self, record: &mut CsvRecord) -> io::Result<FieldState> {
         if let Some((unfinished, state)) = self.unfinished.take() {
             *record = unfinished;
@@ -245,6 +252,7 @@ fn step_tsv(record: &mut CsvRecord, state: FieldState, byte: u8) -> FieldState {
     FieldState::Bare
 }
 
+/// Handles the end of the input. Returns whether that completes a last record.
 fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
     match state {
         FieldState::Quoted => Err(CsvError::CsvRecord(record.line, OPEN_QUOTE)),
@@ -262,7 +270,8 @@ fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
 }
 
 impl CsvRecord {
-    /// Parses one line without its end. So a stray quote spoils no other line.
+    /// Parses a single line, given without its line ending, so that a stray quote cannot affect
+    /// other lines.
     pub(super) fn of_line(text: &[u8], dialect: CsvDialect) -> Result<Self, CsvError> {
         let mut record = Self { line: dialect.first_line, ..Self::default() };
         let mut state = FieldState::Start;
@@ -304,7 +313,7 @@ impl CsvRecord {
         self.ends.len() > 1 && self.ends.iter().all(|end| *end == (0, false))
     }
 
-    /// Yields the fields that hold more than blanks, without their blanks.
+    /// Yields the fields that are not blank, with surrounding whitespace trimmed.
     pub(super) fn filled(&self) -> impl Iterator<Item = &[u8]> {
         self.fields().map(|(field, _)| field.trim_ascii()).filter(|field| !field.is_empty())
     }
@@ -340,7 +349,7 @@ mod tests {
         CsvDialect { separator, is_tsv: false, ends_in_return: false, first_line: 1 }
     }
 
-    /// Each record as `line: field|'quoted field'`.
+    /// Parses `text`, and formats each record as `line: field|'quoted field'`.
     fn read(text: &str, separator: u8) -> Result<Vec<String>, CsvError> {
         read_form(text, dialect(separator))
     }

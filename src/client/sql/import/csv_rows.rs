@@ -1,4 +1,9 @@
-//! Finds the header and the rows of a whole CSV file.
+//! Reads the header of a CSV file and turns each following row into an INSERT, for an `import`
+//! without `--follow`.
+//!
+//! Files saved from spreadsheets often contain lines that are not data: a title, empty rows, units
+//! or totals. The import does not drop such a row on a guess. It fails with a message that suggests
+//! the option that skips or keeps the row.
 
 use super::columns;
 use super::csv::{CsvError, CsvReader, CsvRecord};
@@ -13,7 +18,7 @@ use crate::client::failure::Failure;
 use crate::client::output::insert_head;
 use crate::client::sql::source;
 
-/// The rows of a CSV file.
+/// Yields the rows of a CSV file as INSERT statements.
 pub(super) struct CsvRows {
     reader: CsvReader<DecodedText>,
     record: CsvRecord,
@@ -26,7 +31,8 @@ pub(super) struct CsvRows {
 }
 
 impl CsvRows {
-    /// Reads the header.
+    /// Reads the header, and infers the number format from `sample`. Fails if a title appears to
+    /// precede the header.
     pub(super) fn open(
         import: &ImportCommand,
         target: TargetColumns,
@@ -85,7 +91,7 @@ impl CsvRows {
         Ok(())
     }
 
-    /// Takes the names from the first line, unless others were given.
+    /// Consumes the header line, and uses its column names unless `--columns` was given.
     fn read_header(&mut self) -> Result<(), Failure> {
         loop {
             if !self.read()? {
@@ -104,12 +110,13 @@ impl CsvRows {
         Ok(())
     }
 
-    /// Reads the next record that is not left out as empty; false at the end.
+    /// Reads the next record, skipping blank lines and applying `--empty-rows`. Returns false at
+    /// the end of the input or at a pause.
     fn read_row(&mut self) -> Result<bool, Failure> {
         while self.read()? {
             let is_single = self.inserts.width.is_none_or(|width| width == 1);
-            // A blank line counts only in a one-column file, because editors often leave blank
-            // lines at the end.
+            // A blank line counts as an empty row only in a one-column file, because editors often
+            // leave blank lines at the end.
             let is_empty =
                 |record: &CsvRecord| record.is_empty() || (is_single && record.is_blank());
             if is_empty(&self.record) && self.empty_rows.is_none() && !self.inserts.is_tsv {
@@ -145,7 +152,8 @@ impl CsvRows {
         is_total
     }
 
-    /// Returns the failure for a record that is no row. Its place in the file may tell the cause.
+    /// Returns the failure for a record that cannot become a row, with a hint if the record looks
+    /// like a repeated header, a line of units or a note.
     fn explain(&mut self, fault: &CsvRowError) -> Failure {
         let line = self.record.line;
         let skip = self.skipped.option_with(line..=self.reader.line.saturating_sub(1));

@@ -1,7 +1,9 @@
-//! Detects a file's format, encoding, separator and line endings from its first bytes.
+//! Detects the format (CSV or JSON), the separator and the line endings of an imported file from
+//! its first bytes, which are called the sample.
 //!
-//! Spreadsheets write different CSV dialects in different locales. If the dialect is ambiguous, the
-//! user must specify it.
+//! Spreadsheets write different CSV dialects in different locales. Each candidate separator is
+//! tried on the sample, and the one that gives all records the same number of fields (at least two)
+//! is chosen. If several do, the user must specify `--separator`.
 
 use std::io::{self, Chain, Cursor, Read};
 
@@ -13,19 +15,19 @@ use crate::client::sql::source;
 use crate::client::sql_text::ENCRYPTED;
 use crate::encrypt::is_encrypted;
 
-/// Bytes used for detection. More rarely help.
+/// Maximum size of the sample. More bytes rarely help.
 pub(super) const SAMPLE_BYTES: usize = 64 << 10;
 
 /// Candidate separators and their names.
 pub(super) const SEPARATORS: [(u8, &str); 4] =
     [(b',', "commas"), (b';', "semicolons"), (b'\t', "tabs"), (b'|', "bars")];
 
-/// Two separators fit the file.
+/// The error when two separators fit the file equally well. Holds their names.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its fields may be separated by {0} or by {1}: say which with --separator")]
 pub(super) struct AmbiguousSeparator(pub(super) &'static str, pub(super) &'static str);
 
-/// Magic bytes of formats that are often mistaken for CSV.
+/// Magic bytes of formats that are often mistaken for CSV, each with a description for the user.
 const OTHERS: [(&[u8], &str); 4] = [
     (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
@@ -48,7 +50,7 @@ pub(super) struct FileSample {
 /// A file whose format is known.
 pub(super) enum DetectedFile {
     Csv(CsvReader<DecodedText>, FileSample),
-    /// JSON Lines, unless there is an array.
+    /// A JSON array if there is a splitter, and JSON Lines otherwise.
     Json(DecodedText, Option<ArraySplitter>),
 }
 
@@ -93,7 +95,8 @@ pub(super) fn open(
     Ok(DetectedFile::Csv(reader, sample))
 }
 
-/// Fails if these first bytes are of a format that is no text.
+/// Fails if `bytes`, the start of the file, show a binary format such as a workbook or an encrypted
+/// file.
 pub(super) fn refuse_other_format(name: &str, bytes: &[u8]) -> Result<(), Failure> {
     let other = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
     if let Some(what) = other.or(is_encrypted(bytes).then_some(ENCRYPTED)) {
@@ -102,13 +105,14 @@ pub(super) fn refuse_other_format(name: &str, bytes: &[u8]) -> Result<(), Failur
     Ok(())
 }
 
-/// Returns the first bytes, and whether they are all. A pause ends them once they hold a row.
+/// Returns the sample, and whether it is the whole input. If a pipe pauses (`WouldBlock`), the
+/// sample ends early provided that it contains a row.
 fn read_sample(import: &ImportCommand, text: &mut dyn Read) -> io::Result<(Vec<u8>, bool)> {
     let (mut bytes, mut limited) = (Vec::new(), text.take(SAMPLE_BYTES as u64));
     loop {
         match limited.read_to_end(&mut bytes) {
             Ok(_) => return Ok((bytes, limited.limit() > 0)),
-            // A pipe that has stopped says so again after these rows.
+            // A pipe that was stopped returns its error again after these rows have been read.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Other)
                     && has_row(import, &bytes) =>
@@ -121,6 +125,7 @@ fn read_sample(import: &ImportCommand, text: &mut dyn Read) -> io::Result<(Vec<u
     }
 }
 
+/// Whether the sample contains a complete line of data, in addition to any header.
 fn has_row(import: &ImportCommand, sample: &[u8]) -> bool {
     let skipped = import.skipped();
     let end = if ends_in_return(sample.trim_ascii_end()) { b'\r' } else { b'\n' };
@@ -132,7 +137,7 @@ fn has_row(import: &ImportCommand, sample: &[u8]) -> bool {
     lines > usize::from(!import.no_header && !is_json)
 }
 
-/// Returns the first two bytes that are not blank, below any comments and skipped lines.
+/// Returns the first two bytes that are not whitespace, ignoring comments and skipped lines.
 fn first_signs(sample: &[u8], skipped: &LineRanges) -> Vec<u8> {
     let is_comment =
         |line: &[u8]| [&b"# "[..], b"//", b"```"].iter().any(|sign| line.starts_with(sign));
@@ -183,7 +188,7 @@ impl FileSample {
             match reader.next(&mut record) {
                 Ok(true) => records.push(record),
                 Ok(false) => break true,
-                // The end of the sample may have cut a field in quotes.
+                // The sample may end in the middle of a quoted field, which is not an error.
                 Err(CsvError::CsvRecord(..)) => break !self.is_whole && reader.is_at_end(),
                 Err(CsvError::TooLarge(..) | CsvError::File(_)) => break false,
             }
@@ -195,14 +200,15 @@ impl FileSample {
         (records, is_right)
     }
 
-    /// Returns the sample's rows after skipping `names` header lines.
+    /// Returns the sample's non-blank records, without the first `header_lines` of them.
     pub(super) fn rows(&self, names: usize) -> impl Iterator<Item = CsvRecord> {
         let (records, _) = self.records(self.dialect.separator);
         records.into_iter().filter(|record| !record.is_blank()).skip(names)
     }
 
-    /// Returns the records that hold something, as each separator gives them. The detected
-    /// separator comes first. A title may have misled the detection.
+    /// Parses the sample with each candidate separator, starting with the detected one, and yields
+    /// the non-empty records of each attempt. The others are included because a title may have
+    /// misled the detection.
     pub(super) fn readings(&self) -> impl Iterator<Item = Vec<CsvRecord>> {
         let own = self.dialect.separator;
         let others =
@@ -230,7 +236,8 @@ impl FileSample {
     /// Detects the separator. `wanted` is the expected field count, or 0 for any.
     fn separator(&self, wanted: usize) -> Result<u8, AmbiguousSeparator> {
         let mut even = Vec::new();
-        // The first line alone is no evidence: a single column may hold a semicolon.
+        // More than one record must match, because the first line of a one-column file may contain
+        // a semicolon.
         let mut likeliest = (b',', 1);
         for (separator, name) in SEPARATORS {
             let (mut records, is_right) = self.records(separator);

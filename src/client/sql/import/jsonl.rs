@@ -1,8 +1,8 @@
-//! Turns JSON objects into INSERT statements. Their keys name columns. Each object is a line, or an
-//! element of an array.
+//! Turns JSON objects into INSERT statements for `import`. Each object is a line of JSON Lines or
+//! an element of an array, and its keys are column names.
 //!
-//! Values keep their JSON types, and strings are never converted. So what `query --format jsonl
-//! --stored` writes comes back exactly.
+//! Values keep their JSON types, and strings are never converted, so that the output of
+//! `query --format jsonl --stored` can be imported without any change.
 
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read as _};
@@ -26,7 +26,7 @@ use crate::client::sql::source;
 use crate::db::dump::literal;
 use crate::util::holes;
 
-/// The rows of a JSON file.
+/// Yields the objects of a JSON file as INSERT statements.
 pub(super) struct JsonRows {
     source: BufReader<DecodedText>,
     array: Option<ArraySplitter>,
@@ -34,11 +34,11 @@ pub(super) struct JsonRows {
     skipped: LineRanges,
     /// The first row, which is read early for its keys.
     first: Option<(Vec<u8>, u64)>,
-    /// The line within which the input has paused.
+    /// The partial line, if the input paused in the middle of a line.
     unfinished: Vec<u8>,
 }
 
-/// Turns one object into a statement, for a whole file and for a stream.
+/// Turns one object at a time into a statement. It is used both for whole files and by `--follow`.
 pub(super) struct JsonInserts {
     /// The file name for messages.
     name: String,
@@ -50,16 +50,16 @@ pub(super) struct JsonInserts {
     pub(super) names: Vec<String>,
     /// The column of each key.
     columns: Vec<String>,
-    /// Where each value is in the latest statement.
+    /// The byte range of each value in the latest statement.
     spans: Vec<Range<usize>>,
-    /// The start of a statement for these keys.
+    /// The start of the INSERT for these keys, up to the first value.
     head: Vec<u8>,
-    /// A last column, whose value the caller adds.
+    /// The column of `--stamp`. It is listed last, and the caller appends its value.
     pub(super) stamp: Option<ArrivalStamp>,
 }
 
 impl JsonRows {
-    /// Reads the first object.
+    /// Reads the first object, whose keys serve as the header.
     pub(super) fn open(
         import: &ImportCommand,
         target: &TargetColumns,
@@ -88,14 +88,16 @@ impl JsonRows {
         Ok((objects, start))
     }
 
-    /// A pause of the input is no failure.
+    /// Returns `Ok(None)` if `error` only means that a pipe has no more data for now, and a failure
+    /// otherwise.
     fn pause_or_fail(&self, error: &io::Error) -> Result<Option<(Vec<u8>, u64)>, Failure> {
         let is_pause = error.kind() == io::ErrorKind::WouldBlock;
         if is_pause { Ok(None) } else { Err(source::unreadable(&self.inserts.name, error)) }
     }
 }
 
-/// Fails if an option is given that does not suit `what` the input is.
+/// Fails if an option was given that applies only to CSV. `what` describes the input's format in
+/// the message.
 pub(super) fn refuse_csv_option(import: &ImportCommand, what: &str) -> Result<(), Failure> {
     let Some(option) = import.csv_option() else { return Ok(()) };
     Err(Failure::usage(format!(
@@ -171,9 +173,10 @@ impl JsonInserts {
         rows::bad(&self.name, self.line + error.line().saturating_sub(1) as u64, why)
     }
 
+    /// Maps `keys` to columns, and rebuilds the start of the INSERT.
     fn choose(&mut self, keys: Vec<String>) -> Result<(), Failure> {
         for (index, key) in keys.iter().enumerate() {
-            // SQLite would silently use only one of the two.
+            // SQLite would silently use only one of two columns with the same name.
             if keys[..index].iter().any(|other| other.eq_ignore_ascii_case(key)) {
                 return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
             }
@@ -189,12 +192,14 @@ impl JsonInserts {
         Ok(())
     }
 
+    /// Converts the value of the key at `index` for its column. Fails if the value does not suit
+    /// the column.
     fn cell<'r>(&self, index: usize, raw: &'r RawValue) -> Result<CellValue<'r>, Failure> {
         let (json, key) = (raw.get(), &self.names[index]);
         // Only the API writes blobs as arrays. In a file, an array is a nested value.
         let cell = if json.starts_with('[') { CellValue::Other(json) } else { CellValue::of(raw) };
         let text = match &cell {
-            // SQLite would round the digits.
+            // Pass the number as text, because SQLite would round the digits of a numeric literal.
             CellValue::Number(digits) if self.types.is_text(index) => {
                 return Ok(CellValue::Other(digits));
             }

@@ -1,13 +1,16 @@
-//! Recognises what people put around a table: a title above it, and totals below it.
+//! Recognises the lines that reports and spreadsheets add around the data in an imported CSV file:
+//! a title above the header, and totals below the rows.
 //!
-//! These are guesses. So no row is left out without an option that says so.
+//! A title is found by looking for a later record that resembles the header. A total is recognised
+//! by a label such as `Total`, and by comparing its fields with running sums of the columns. These
+//! are heuristics, so a row is never skipped unless an option requests it.
 
 use super::columns::find_column;
 use super::csv::CsvRecord;
 use super::detect::FileSample;
 use super::options::{ImportCommand, LineRanges};
 
-/// Records that are searched for the header. Reports rarely have a longer preamble.
+/// The number of records that are searched for the header. Reports rarely have a longer preamble.
 const TITLE_RECORDS_MAX: usize = 30;
 
 /// Words that label a total in common European languages.
@@ -26,7 +29,8 @@ const TOTAL_WORDS: [&str; 12] = [
     "summa",
 ];
 
-/// How far a total may be from the sum, as a share of it. The rows may show rounded numbers.
+/// The relative tolerance between a total and the computed sum, because the rows may show rounded
+/// numbers.
 const ROUNDING: f64 = 1e-4;
 
 /// Lines above the header.
@@ -37,7 +41,8 @@ pub(super) struct Title {
     may_be_column: bool,
 }
 
-/// Finds a title. `columns` are those of the table, if they are known.
+/// Detects a title above the header. `columns` are the table's column names, or empty if they are
+/// unknown.
 pub(super) fn title(
     import: &ImportCommand,
     sample: &FileSample,
@@ -60,7 +65,8 @@ pub(super) fn title(
     [own].into_iter().chain(others.into_iter().flatten()).find_map(|records| {
         let is_it = |index: &usize| match (columns, &import.columns[..]) {
             ([], []) => has_header_shape(&records, *index),
-            // With --columns the first line may be anything, and one word below it may be a value.
+            // With `--columns` the first line may be anything, and a single word below it may be a
+            // value, so the header must have at least two names.
             (_, given) => {
                 is_header(&records[*index])
                     && (given.is_empty() || records[*index].filled().count() > 1)
@@ -71,8 +77,8 @@ pub(super) fn title(
     })
 }
 
-/// Whether the record at `index` has only words, more than any above it, and is as wide as nearly
-/// all below it.
+/// Whether the record at `index` looks like a header: it has no numbers, has more filled fields
+/// than any record above it, and has as many fields as nearly all records below it.
 fn has_header_shape(records: &[CsvRecord], index: usize) -> bool {
     let (above, header, below) = (&records[..index], &records[index], &records[index + 1..]);
     let names = header.filled().count();
@@ -89,6 +95,7 @@ fn has_header_shape(records: &[CsvRecord], index: usize) -> bool {
 }
 
 impl Title {
+    /// Returns the message that suggests how to skip the title.
     pub(super) fn explain(&self, skipped: &LineRanges) -> String {
         let Title { line, header_line, may_be_column } = *self;
         let skip = skipped.option_with(line..=header_line - 1);
@@ -100,7 +107,7 @@ impl Title {
     }
 }
 
-/// Whether the first field that holds something labels a total.
+/// Whether the first non-blank field is the label of a total.
 pub(super) fn has_total_label(record: &CsvRecord) -> bool {
     record.filled().next().is_some_and(is_total_label)
 }
@@ -113,10 +120,10 @@ pub(super) fn is_total_label(field: &[u8]) -> bool {
     words.filter(|word| !word.is_empty()).take(2).any(is_total)
 }
 
-/// The signs that may stand before the decimals. A file may not tell which, so both are tried.
+/// The possible decimal separators. A file may not reveal which it uses, so both are tried.
 const DECIMAL_SIGNS: [u8; 2] = *b".,";
 
-/// The sums of the columns so far.
+/// Running sums of the columns, against which a suspected total is compared.
 #[derive(Debug, Default)]
 pub(super) struct ColumnSums {
     /// For each column, a sum for each of `DECIMAL_SIGNS`.
@@ -129,7 +136,7 @@ pub(super) struct ColumnSums {
 #[derive(Clone, Copy, Debug, Default)]
 struct ColumnSum {
     all: f64,
-    /// Of the rows since the last total.
+    /// The sum of the rows since the last total, for recognising subtotals.
     group: f64,
 }
 
@@ -165,9 +172,10 @@ impl ColumnSums {
         self.columns.iter().zip(record.fields()).filter(is_sum).count()
     }
 
-    /// Whether the record holds nothing but sums, and is the first that begins with an empty field.
+    /// Whether the record is a total without a label: it holds nothing but sums, and is the first
+    /// record that begins with an empty field.
     pub(super) fn is_bare_total(&self, record: &CsvRecord) -> bool {
-        // The second row may repeat the first by chance.
+        // Require two earlier rows, because the second row may equal the first by chance.
         let may_be = self.rows > 1 && !self.has_gap && begins_empty(record);
         may_be && self.count_in(record) == record.filled().count().max(1)
     }
@@ -177,7 +185,7 @@ fn begins_empty(record: &CsvRecord) -> bool {
     record.fields().next().is_some_and(|(field, _)| field.is_empty())
 }
 
-/// Reads a number roughly, ignoring currency signs and whatever separates thousands.
+/// Parses a number leniently, ignoring currency signs and thousands separators.
 fn number(field: &[u8], decimal_sign: u8) -> Option<f64> {
     let (mut digits, mut divisor, mut sign) = (None, None, 1.0);
     for &byte in field {

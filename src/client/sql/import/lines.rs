@@ -1,37 +1,44 @@
-//! Cuts the input of `--follow` into whole lines, and counts the lines of any pipe.
+//! Splits the input of `import --follow` into complete lines, and counts what became of the lines
+//! of any piped import.
+//!
+//! The input may come from a serial device, or from a log file that has survived a power failure.
+//! Each line is therefore decoded separately, so that damage affects only that line. A run of NUL
+//! bytes that stands for lost data is called a *hole*. The text before a hole is reported, and the
+//! text after it is read as a new line.
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::text;
 use crate::util::holes;
 
-/// A longer line is left out, so that input without line ends cannot fill the memory.
+/// A longer line is skipped, so that input without line endings cannot exhaust the memory.
 pub(super) const LINE_BYTES_MAX: usize = 1 << 20;
 
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// Passes on only whole lines, and decodes each by itself. Devices end them with CR, LF or both.
+/// Collects bytes into complete lines, and decodes each line separately. Accepts CR, LF and CRLF as
+/// line endings, because devices use all three.
 pub(super) struct LineSplitter {
     encoding: &'static Encoding,
     line: Vec<u8>,
-    /// The first byte of a code unit of UTF-16.
+    /// The first byte of an incomplete UTF-16 code unit.
     half: Option<u8>,
     is_after_return: bool,
     /// Whether the input is a followed file, in which every NUL byte stands for lost data.
     is_file: bool,
     /// The length of the current run of NUL characters, which are not yet part of `line`.
     nuls: usize,
-    /// The text that holes have cut off from the start of this line.
+    /// The text before a hole in the current line, which is kept for the error message.
     before_hole: Option<String>,
 }
 
-/// A line as UTF-8, without its end.
+/// A line as UTF-8, without its line ending.
 #[derive(Debug)]
 pub(super) struct WholeLine {
-    /// What is usable of it.
+    /// The usable part of the line.
     pub(super) text: Vec<u8>,
     pub(super) fault: Option<BadLine>,
-    /// The offset behind it in the piece that has completed it.
+    /// The offset just after the line, in the chunk that completed it.
     pub(super) end: usize,
 }
 
@@ -57,8 +64,9 @@ pub(super) fn is_line_end(byte: &u8) -> bool {
     matches!(byte, b'\n' | b'\r')
 }
 
-/// The encoding of an input whose `start` holds a line end. The noise of a serial line can begin
-/// like UTF-16, so the text and the line end must look like that too.
+/// Detects the encoding from `start`, the first bytes of the input, which include a line ending.
+/// Falls back to `given` (`--encoding`) or UTF-8. Noise on a serial line can begin like UTF-16, so
+/// both the text and the line ending must look like UTF-16 too.
 pub(super) fn encoding_of(start: &[u8], given: Option<&'static Encoding>) -> &'static Encoding {
     let has_wide_end = start.windows(2).any(|it| it.contains(&0) && it.iter().any(is_line_end));
     let zeros = start.iter().filter(|byte| **byte == 0).count();
@@ -85,13 +93,13 @@ impl LineSplitter {
         }
     }
 
-    /// Goes on in a file, behind the line that ends with the bytes `before`.
+    /// Creates a splitter that resumes in a file, after the line that ends with the bytes `before`.
     pub(super) fn in_file(encoding: &'static Encoding, before: &[u8]) -> Self {
         let is_after_return = matches!(before, [.., b'\r'] | [.., b'\r', 0]);
         Self { is_after_return, is_file: true, ..Self::new(encoding) }
     }
 
-    /// Returns the lines that `piece` completes.
+    /// Returns the lines that `chunk` completes.
     pub(super) fn split(&mut self, piece: &[u8]) -> Vec<WholeLine> {
         let is_wide = self.is_wide();
         let mut lines = Vec::new();
@@ -132,19 +140,22 @@ impl LineSplitter {
             let cut = String::from_utf8_lossy(&self.take(0).text).into_owned();
             self.before_hole = earlier.or(Some(cut));
         } else if !self.line.is_empty() {
-            // At the start of a line they are noise: a serial device sends one when it is reset.
+            // NULs inside a line are kept. At the start of a line they are dropped as noise,
+            // because a serial device sends one when it is reset.
             let bytes = if self.is_wide() { 2 * count } else { count };
             self.line.resize((self.line.len() + bytes).min(LINE_BYTES_MAX + 1), 0);
         }
     }
 
-    /// Returns what follows the last line end.
+    /// Returns the text after the last line ending. It is marked as bad, because it may be
+    /// truncated, unless it is a JSON object from a pipe.
     pub(super) fn rest(mut self) -> WholeLine {
         if self.nuls > 0 {
             self.end_nuls(None);
         }
         let mut line = self.take(0);
-        // The parser can tell whether an object is whole, but a file may yet get the line end.
+        // The JSON parser can tell whether an object is complete. In a file the object must still
+        // wait, because its line ending may yet be written.
         let is_object = matches!(line.text.trim_ascii(), [b'{', .., b'}']) && !self.is_file;
         if !is_object {
             let text = std::mem::take(&mut line.text);
@@ -154,6 +165,7 @@ impl LineSplitter {
         line
     }
 
+    /// Removes the buffered line, and decodes it.
     fn take(&mut self, end: usize) -> WholeLine {
         let (line, hole) =
             (std::mem::take(&mut self.line), self.before_hole.take().map(BadLine::Zeros));
@@ -176,10 +188,10 @@ impl LineSplitter {
     }
 }
 
-/// What became of the lines of a pipe.
+/// Counts the lines of a piped or followed import by outcome, for the final summary.
 #[derive(Default)]
 pub(super) struct LineCounts {
-    /// Rows in the table.
+    /// Rows that were stored in the table.
     pub(super) stored: u64,
     /// Lines that were reported and left out.
     pub(super) bad: u64,
@@ -187,11 +199,11 @@ pub(super) struct LineCounts {
     pub(super) incomplete: u64,
     /// Whether a later number has shown that stored ones were read with the wrong decimal sign.
     pub(super) has_misread_numbers: bool,
-    /// Rows that were reported because nobody can find out whether they are stored.
+    /// Rows that were reported because it cannot be determined whether they are stored.
     pub(super) unknown: u64,
-    /// All lines up to this one are stored or reported.
+    /// All lines up to this line number have been stored or reported.
     pub(super) settled: u64,
-    /// The last line of a request that has no answer yet.
+    /// The last line of a request whose outcome is not known yet.
     pub(super) in_doubt: u64,
     line_feeds: u64,
     returns: u64,
@@ -199,6 +211,7 @@ pub(super) struct LineCounts {
 }
 
 impl LineCounts {
+    /// Counts the line endings in `text`, which was just read.
     pub(super) fn add(&mut self, text: &[u8]) {
         for &byte in text {
             self.line_feeds += u64::from(byte == b'\n');
@@ -207,18 +220,18 @@ impl LineCounts {
         }
     }
 
-    /// The byte by which lines are counted.
+    /// Returns the line ending by which lines are counted: LF, or CR if no LF has been seen.
     pub(super) fn line_end(&self) -> u8 {
         if self.line_feeds == 0 { b'\r' } else { b'\n' }
     }
 
-    /// The last line of which something was read.
+    /// Returns the number of the last line that was read, completely or in part.
     pub(super) fn read(&self) -> u64 {
         let ended = if self.line_feeds == 0 { self.returns } else { self.line_feeds };
         ended + u64::from(self.is_within_line)
     }
 
-    /// Whether the table lacks something of the input, or may hold a wrong value.
+    /// Whether some of the input is missing from the table, or a stored value may be wrong.
     pub(super) fn has_faults(&self) -> bool {
         self.bad > 0 || self.incomplete > 0 || self.has_misread_numbers
     }

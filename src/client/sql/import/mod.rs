@@ -1,29 +1,30 @@
-//! `import` inserts the rows of a CSV or JSON file into a table atomically.
+//! The `import` command, which inserts the rows of a CSV or JSON file into a table atomically.
 //!
-//! Each row becomes an INSERT with literal values. A small file is one `/db/execute` transaction,
-//! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
-//! one transaction. `--batch` gives up atomicity, for users without the load permission.
+//! Each row becomes an INSERT with literal values. A small file is sent as one `/db/execute`
+//! transaction, whose response identifies a failed row. A larger file is streamed as SQL to
+//! `/db/load`, also as one transaction. `--batch` gives up atomicity, for users without the load
+//! permission. `--follow` continuously stores the lines of a pipe or a growing file.
 //!
-//! | file       | purpose                                    |
-//! |------------|--------------------------------------------|
-//! | options    | the command line                           |
-//! | detect     | detects the format, encoding and separator |
-//! | csv        | parses records                             |
-//! | columns    | reads the header                           |
-//! | types      | converts values for their column types     |
-//! | numbers    | parses localised numbers                   |
-//! | layout     | recognises titles and totals               |
-//! | record     | turns a CSV record into an INSERT          |
-//! | csv_rows   | finds the rows of a CSV file               |
-//! | array      | cuts a JSON array into its objects         |
-//! | jsonl      | turns JSON objects into INSERT statements  |
-//! | non_finite | accepts NaN and Infinity in JSON           |
-//! | rows       | gathers the statements of either format    |
-//! | stream     | streams a large file                       |
-//! | pipe       | reads a pipe ahead, and hears signals      |
-//! | lines      | cuts and counts the lines of a pipe        |
-//! | stamp      | adds the time of arrival                   |
-//! | follow/    | stores each line of a stream exactly once  |
+//! | file       | purpose                                                   |
+//! |------------|-----------------------------------------------------------|
+//! | options    | the command line                                          |
+//! | detect     | detects the format, separator and line endings            |
+//! | csv        | parses records                                            |
+//! | columns    | reads the header, and matches its names to columns        |
+//! | types      | converts values for their column types                    |
+//! | numbers    | parses localised numbers                                  |
+//! | layout     | recognises titles and totals                              |
+//! | record     | turns a CSV record into an INSERT                         |
+//! | csv_rows   | finds the header and the rows of a CSV file               |
+//! | array      | splits a JSON array into its objects                      |
+//! | jsonl      | turns JSON objects into INSERT statements                 |
+//! | non_finite | accepts NaN and Infinity in JSON                          |
+//! | rows       | one interface to the statements of either format          |
+//! | stream     | streams a large file                                      |
+//! | pipe       | reads a pipe on a background thread, and handles signals  |
+//! | lines      | splits a stream into lines, and counts their outcomes     |
+//! | stamp      | adds each line's time of arrival (`--stamp`)              |
+//! | follow/    | stores each line of a stream exactly once (`--follow`)    |
 
 mod array;
 mod columns;
@@ -60,10 +61,11 @@ use crate::client::session::Session;
 use crate::client::{interrupt, terminal};
 use crate::util::sql_cause::SqlCause;
 
-/// Maximum SQL bytes in one request, which both sides buffer. More is streamed.
+/// Maximum bytes of SQL in one request, which client and server both buffer. A larger import is
+/// streamed.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of SQL in one request with `--batch`: a server takes no more than 256 MiB.
+/// Maximum bytes of SQL in one request with `--batch`. A server accepts no more than 256 MiB.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
 impl ImportCommand {
@@ -127,6 +129,7 @@ impl ImportCommand {
         session.terminal.remark(format_args!("{count} row{plural} imported into {}", self.table));
     }
 
+    /// Prints the remarks and warnings that were collected while values were converted.
     fn report(&self, session: &Session, notes: &ImportNotes) {
         let terminal = session.terminal;
         if notes.is_unchecked {
@@ -168,7 +171,7 @@ impl ImportCommand {
             if !rows.next(&mut inserts).map_err(none)? {
                 match try_send(session, &rows, &inserts).map_err(none)? {
                     RowsSent::Stored(count) => return Ok(count),
-                    // A small node takes as a stream what it cannot hold.
+                    // A node with little memory can still accept the same rows as a stream.
                     RowsSent::TooLarge(_) => break,
                 }
             }
@@ -176,6 +179,7 @@ impl ImportCommand {
         stream::send(session, self, rows, &inserts)
     }
 
+    /// Imports the rows in transactions of up to `size` rows, and returns their total count.
     fn in_batches(
         &self,
         session: &mut Session,
@@ -216,7 +220,8 @@ impl ImportCommand {
         }
     }
 
-    /// Reads rows until there are `size` or the input pauses. Returns whether more may come.
+    /// Reads rows into `inserts` until there are `size` rows or the input pauses. Returns whether
+    /// more rows may follow.
     fn gather(
         rows: &mut ImportRows,
         inserts: &mut InsertBuffer,
@@ -252,8 +257,11 @@ fn send(session: &mut Session, rows: &ImportRows, inserts: &InsertBuffer) -> Res
     }
 }
 
+/// The outcome of sending rows in one request.
 enum RowsSent {
+    /// This many rows were committed.
     Stored(u64),
+    /// The request exceeded the server's size or memory limit, and nothing was stored.
     TooLarge(Failure),
 }
 

@@ -1,7 +1,7 @@
-//! Accepts the words that programs print in JSON for numbers that are not finite.
+//! Lets `import` accept the words that programs print in JSON for numbers that are not finite.
 //!
-//! JSON has no syntax for them, but C prints `nan`, `-nan` and `inf`, and Python prints `NaN` and
-//! `Infinity`. As in SQLite, NaN becomes NULL, and infinity is written as `9e999`.
+//! JSON has no syntax for such numbers, but C prints `nan`, `-nan` and `inf`, and Python prints
+//! `NaN` and `Infinity`. As in SQLite, NaN becomes NULL, and infinity is written as `9e999`.
 
 /// Returns `json` with such words replaced outside of strings, and the number of NaNs among them.
 pub(super) fn replace_words(json: &str) -> (String, u64) {

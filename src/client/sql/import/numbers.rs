@@ -1,6 +1,12 @@
-//! Parses localised numbers such as 1,234.50 and 1.234,50 for numeric columns.
+//! Converts localised numbers such as `1,234.50` and `1.234,50` to SQLite's syntax, when `import`
+//! fills a numeric column.
 //!
 //! SQLite would store `2,50` as text even in such a column, and a sum would count it as 2.
+//!
+//! All numbers in a file must use the same decimal separator. It comes from `--decimal`, or from
+//! the first unambiguous number, such as `2,50`. While it is unknown, an ambiguous number such as
+//! `1,234` is an error, except that `1.234` is read as a fraction if the CSV dialect implies
+//! decimal points.
 
 use std::borrow::Cow;
 
@@ -18,7 +24,7 @@ pub(super) enum Decimal {
 /// Thousands separators other than comma and point: spaces, no-break spaces and apostrophes.
 const GROUPING: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}'];
 
-/// Reads the numbers of one file, all written in the same way.
+/// Converts the numbers of one file, which must all use the same decimal separator.
 #[derive(Clone, Debug)]
 pub(super) struct NumberParser {
     decimal: Option<Decimal>,
@@ -26,7 +32,8 @@ pub(super) struct NumberParser {
     is_given: bool,
     /// Whether the CSV dialect implies that `1.234` has a decimal point.
     has_points: bool,
-    /// Whether a number like `1.234` was already read that way.
+    /// Whether a number like `1.234` has already been read with a decimal point, only because of
+    /// `has_points`.
     has_small: bool,
 }
 
@@ -36,9 +43,9 @@ pub(super) enum SeparatorHint {
     /// No punctuation, or not a number.
     Nothing,
     Decimal(Decimal),
-    /// `1,234`
+    /// The comma may separate decimals or thousands, as in `1,234`.
     CommaInDoubt,
-    /// `1.234`
+    /// The point may separate decimals or thousands, as in `1.234`.
     PointInDoubt,
 }
 
@@ -48,7 +55,7 @@ impl SeparatorHint {
     }
 }
 
-/// Why a number needs the user's word on the decimal separator.
+/// A number that cannot be converted until the user specifies or corrects `--decimal`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadNumber {
     #[error(

@@ -1,4 +1,4 @@
-//! The options of `import`.
+//! The command-line options and help text of `import`, and the parsers for their values.
 
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -130,7 +130,8 @@ pub(super) enum MismatchPolicy {
     Keep,
 }
 
-/// Returns the error message for invalid UTF-8.
+/// Returns the error message for invalid UTF-8. `what` is the subject and verb, such as "the line
+/// is".
 pub(super) fn not_utf8(what: &str) -> String {
     format!("{what} not UTF-8: name the encoding of the file, as with --encoding windows-1252")
 }
@@ -154,6 +155,7 @@ impl ImportCommand {
         if self.file == "-" { "stdin" } else { &self.file }
     }
 
+    /// Whether the rows are committed in several transactions.
     pub(super) fn is_in_batches(&self) -> bool {
         self.follow || self.batch.is_some()
     }
@@ -166,11 +168,12 @@ impl ImportCommand {
         })
     }
 
+    /// Returns the lines of `--skip-lines`.
     pub(super) fn skipped(&self) -> LineRanges {
         self.skip_lines.clone().unwrap_or_default()
     }
 
-    /// Returns a given option that only a CSV file can follow.
+    /// Returns the name of an option that was given and applies only to CSV, if there is one.
     pub(super) fn csv_option(&self) -> Option<&'static str> {
         let options = [
             (!self.columns.is_empty(), "--columns"),
@@ -193,7 +196,7 @@ impl LineRanges {
         self.0.iter().any(|range| range.contains(&line))
     }
 
-    /// Returns the option that leaves out `more` as well.
+    /// Returns the `--skip-lines` option that skips these lines and `more`, for use in a hint.
     pub(super) fn option_with(&self, more: RangeInclusive<u64>) -> String {
         let written = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
             (first, last) if first >= last => first.to_string(),

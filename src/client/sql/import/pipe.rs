@@ -1,7 +1,13 @@
-//! Reads a pipe on a thread of its own, and knows what became of each line.
+//! Reads the piped input of `import` on a background thread, and tracks what became of each line.
 //!
-//! So the writer of the pipe does not wait for the cluster, a line keeps its time of arrival, and a
-//! signal can say what is lost. A read reports a pause of the input as `WouldBlock`.
+//! The thread copies the input into an in-memory *backlog*, from which the import reads. As a
+//! result, the program that writes to the pipe does not wait for the cluster, and each line keeps
+//! its time of arrival. When the input pauses, a read can return `WouldBlock`, so that the import
+//! sends the rows that it has.
+//!
+//! A pipe cannot be read twice. When rows are committed in batches, each line is therefore kept
+//! until it is *settled*, which means stored or reported. After a signal, the import gets some time
+//! to store what was read, and any lines that are still unsettled are printed.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal as _, Read};
@@ -21,52 +27,57 @@ use crate::os;
 use crate::os::fs::{self, UnwatchedFile};
 use crate::util::streams;
 
-/// What a pipe of Linux holds, so one read empties it.
+/// The capacity of a Linux pipe, so that one read empties it.
 const READ_BYTES: usize = 64 << 10;
 
-/// The input that `--follow` keeps in an outage: three days of a short line each second.
+/// How much input `--follow` buffers during an outage. This is enough for three days at one short
+/// line per second.
 const BACKLOG_BYTES_MAX: usize = 14 << 20;
 
-/// How long the rows of one batch wait for more input in all. The write has the rest of a second.
+/// The total time for which one batch waits for more input. A line should be stored within a
+/// second, and this leaves the rest of that second for the write.
 const LINGER: Duration = Duration::from_millis(250);
 
 /// How soon the thread notices a signal while the pipe is silent.
 const POLL_TIME: Timespec = Timespec { tv_sec: 0, tv_nsec: 250_000_000 };
 
-/// After a signal, requests begin for this long.
+/// After a signal, new requests may still begin for this long.
 const SENDING_GRACE: Duration = Duration::from_secs(5);
 
-/// After a signal, the program ends within this time. Docker kills it after ten seconds.
+/// After a signal, the program exits within this time, because Docker kills it after ten seconds.
 const EXIT_GRACE: Duration = Duration::from_secs(8);
 
-/// The decoded text of a pipe. Clones share it.
+/// A shared handle to the decoded text of a pipe, and to the import's line counts and signal state.
 #[derive(Clone, Default)]
 pub(super) struct Pipe(Arc<(Mutex<PipeState>, Condvar)>);
 
 #[derive(Default)]
 pub(super) struct PipeState {
     pub(super) counts: LineCounts,
-    /// Whether a read reports a pause, rather than wait.
+    /// Whether a read returns `WouldBlock` when the input pauses, instead of waiting.
     pub(super) reports_pauses: bool,
-    /// Whether a read has reported the end.
+    /// Whether a read has returned the end of the input.
     pub(super) has_ended: bool,
-    /// Whether the cluster takes no rows now.
+    /// Whether the cluster currently accepts no rows.
     pub(super) is_in_outage: bool,
     backlog: VecDeque<u8>,
-    /// What has left the backlog and is not settled. `None` unless rows are stored in batches.
+    /// The text that has left the backlog but is not settled yet. `None` unless rows are stored in
+    /// batches.
     taken: Option<Vec<u8>>,
-    /// The last line of each piece of the input, and its Unix time in milliseconds.
+    /// For each chunk of input, its last line and its time of arrival in Unix milliseconds.
     arrivals: VecDeque<(u64, i64)>,
-    /// What follows the backlog.
+    /// How the input ended, once it has. A read returns this after the backlog is drained.
     end: Option<io::Result<()>>,
-    /// What is left of [`LINGER`]. `None` if nothing was read since the last pause.
+    /// The part of [`LINGER`] that remains for the current batch. `None` if nothing was read since
+    /// the last pause.
     linger: Option<Duration>,
     signalled_at: Option<Instant>,
     is_finished: bool,
 }
 
 impl Pipe {
-    /// Begins to read. Returns `None` for a file that can be read again.
+    /// Opens the input and starts the reading thread. Returns `None` for a regular file without
+    /// `--follow`, because such a file can be read again.
     pub(super) fn open(import: &ImportCommand) -> Result<Option<Pipe>, Failure> {
         let name = import.input_name();
         let failed = |error: io::Error| Failure::local(format!("cannot open {name}"), &error);
@@ -74,7 +85,8 @@ impl Pipe {
         let file = if is_stdin {
             io::stdin().as_fd().try_clone_to_owned().map(UnwatchedFile::from)
         } else {
-            // A serial port must not become the terminal of a service, or its bytes send signals.
+            // Without `NOCTTY`, a serial port could become the controlling terminal of a service,
+            // and its bytes would then send signals.
             let flags = OFlags::RDONLY | OFlags::NOCTTY | OFlags::CLOEXEC;
             rustix::fs::open(name, flags, Mode::empty())
                 .map(UnwatchedFile::from)
@@ -101,7 +113,8 @@ impl Pipe {
         Ok(Some(pipe))
     }
 
-    /// Only counts and hears signals. The lines of a followed file wait in that file.
+    /// Creates a `Pipe` that only keeps counts and handles signals. A followed file needs no
+    /// backlog, because its lines wait in the file.
     pub(super) fn without_input(import: &ImportCommand) -> Pipe {
         let pipe = Pipe::default();
         pipe.state().taken = import.is_in_batches().then(Vec::new);
@@ -110,7 +123,7 @@ impl Pipe {
         pipe
     }
 
-    /// Moves the input to the backlog, until its end or a signal.
+    /// Copies the input to the backlog until the input ends or a signal arrives.
     fn fill(&self, mut text: impl Read) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         loop {
@@ -150,7 +163,8 @@ impl Pipe {
         end
     }
 
-    /// A bad line becomes an empty one, so that the later lines keep their numbers.
+    /// Appends lines to the backlog, and reports the bad ones. An unusable line is appended as an
+    /// empty line, so that later lines keep their numbers.
     fn push_lines(&self, lines: Vec<WholeLine>, import: &ImportCommand) {
         let (mut text, first) = (Vec::new(), self.state().counts.read() + 1);
         for (line, number) in lines.into_iter().zip(first..) {
@@ -166,13 +180,15 @@ impl Pipe {
     fn report_fault(&self, import: &ImportCommand, line: u64, fault: &BadLine) {
         let message = format!("{}:{line}: {fault}", import.input_name());
         match fault {
-            // NUL bytes between two whole lines may be noise, and no text is left out.
+            // NUL bytes between two complete lines may be noise. No text is dropped, so this does
+            // not count as a bad line.
             BadLine::Zeros(cut) if cut.is_empty() => terminal::print_error(message),
             _ => self.leave_out(&message),
         }
     }
 
-    /// After a signal, the reader gives what is in the pipe already, and then fails.
+    /// Wraps `file` in a reader that, after a signal, returns what is already in the pipe and then
+    /// fails.
     fn until_signal(self, mut file: UnwatchedFile) -> impl Read {
         let (mut is_stopped, was_terminal) = (false, file.is_terminal());
         let read = move |buffer: &mut [u8]| {
@@ -184,7 +200,8 @@ impl Pipe {
                 is_stopped = was_signalled;
                 if is_ready {
                     match file.read(buffer)? {
-                        // The same signal may have ended the writer within a line.
+                        // The same signal may have killed the writer in the middle of a line, so
+                        // this is not a clean end of the input.
                         0 if self.is_signalled() => break,
                         0 if was_terminal && !file.is_terminal() => {
                             return Err(io::Error::other("the device has hung up or is unplugged"));
@@ -198,6 +215,7 @@ impl Pipe {
         io::BufReader::with_capacity(READ_BYTES, streams::from_fn(read))
     }
 
+    /// Blocks while the backlog uses more than `bytes_max` bytes, unless a signal has arrived.
     fn await_room(&self, bytes_max: usize) {
         let (mut state, mut has_warned) = (self.state(), false);
         while state.backlog.len() + state.arrivals.len() * size_of::<(u64, i64)>() > bytes_max
@@ -226,7 +244,8 @@ impl Pipe {
         self.wake();
     }
 
-    /// Makes reads report pauses. The rows that were read with the header wait no longer.
+    /// Makes reads report pauses from now on. Rows that were read together with the header are sent
+    /// without waiting for more input.
     pub(super) fn begin_batches(&self) {
         let mut state = self.state();
         state.reports_pauses = true;
@@ -239,7 +258,8 @@ impl Pipe {
         state.backlog.iter().take(SAMPLE_BYTES).copied().collect()
     }
 
-    /// Waits until there is something to read, or the input ends. False if `deadline` comes first.
+    /// Waits until there is something to read or the input ends. Returns false if `deadline` passes
+    /// first.
     pub(super) fn await_input(&self, deadline: Instant) -> bool {
         drop(self.await_backlog(1, deadline));
         Instant::now() < deadline
@@ -256,19 +276,20 @@ impl Pipe {
         state
     }
 
-    /// When a line that is not settled was read, in Unix milliseconds.
+    /// Returns when an unsettled line was read, in Unix milliseconds.
     pub(super) fn arrival(&self, line: u64) -> i64 {
         let arrivals = &self.state().arrivals;
         arrivals[arrivals.partition_point(|(last, _)| *last < line)].1
     }
 
-    /// Reports a bad line.
+    /// Reports and counts a bad line that is skipped.
     pub(super) fn leave_out(&self, why: &str) {
         terminal::print_error(format_args!("{why} (the line is left out)"));
         self.state().counts.bad += 1;
     }
 
-    /// Notes that all up to `line` is stored or reported, with `rows` more in the table.
+    /// Records that all lines up to `line` are stored or reported, and that `rows` more rows are in
+    /// the table.
     pub(super) fn settle(&self, line: u64, rows: u64) {
         let mut state = self.state();
         state.forget_up_to(line);
@@ -286,7 +307,8 @@ impl Pipe {
         if is_late { Err(Failure::silent(Status::Interrupted)) } else { Ok(()) }
     }
 
-    /// Runs on the thread of the signals. It gives the import time if that stores what was read.
+    /// Handles a signal, on the signal thread. An import in batches first gets up to `EXIT_GRACE`
+    /// to store what was read. Then the unsettled lines are printed.
     fn stop(&self, import: &ImportCommand) {
         let stores = import.is_in_batches();
         let (mut state, began) = (self.state(), Instant::now());
@@ -301,7 +323,8 @@ impl Pipe {
         interrupt::set_progress_message(state.counts.summary(&import.table));
     }
 
-    /// Ends the import. After a signal it does not return, because that ends the program.
+    /// Marks the import as finished. After a signal this does not return, because the signal thread
+    /// ends the program.
     pub(super) fn finish(&self, failure: Option<&Failure>) {
         let is_signalled = self.is_signalled();
         if let Some(failure) = failure
@@ -317,7 +340,8 @@ impl Pipe {
         }
     }
 
-    /// Whether all of the input is in the backlog, or has passed it.
+    /// Whether the reading thread has reached the end of the input. The backlog may still hold
+    /// text.
     pub(super) fn is_closed(&self) -> bool {
         self.state().end.is_some()
     }
@@ -344,6 +368,7 @@ impl Pipe {
 }
 
 impl PipeState {
+    /// Drops the retained text of the lines up to `line`, which are now settled.
     fn forget_up_to(&mut self, line: u64) {
         let (Some(taken), end) = (&mut self.taken, self.counts.line_end()) else { return };
         let settled = taken.split_inclusive(|byte| *byte == end).zip(self.counts.settled..line);
@@ -351,7 +376,8 @@ impl PipeState {
         taken.drain(..bytes);
     }
 
-    /// These lines exist nowhere else, so the log of the service has to keep them.
+    /// Prints the lines that are not known to be stored. They exist nowhere else, so the service's
+    /// log has to preserve them.
     fn print_unsettled(&mut self, name: &str) {
         let (Some(mut text), end) = (self.taken.take(), self.counts.line_end()) else { return };
         text.extend(&self.backlog);

@@ -1,4 +1,8 @@
-//! Turns one CSV record into an INSERT statement, for a whole file and for a stream.
+//! Turns one CSV record into an INSERT statement with literal values, for `import` with and without
+//! `--follow`.
+//!
+//! This is where a field becomes NULL, a converted number or text. The module also has the checks
+//! that compare a record with the column types, to distinguish a row from a header or a total.
 
 use super::columns;
 use super::csv::CsvRecord;
@@ -13,22 +17,24 @@ use crate::util::holes::{self, DamagedLine};
 /// The escapes of `query --format tsv`.
 const TSV_ESCAPES: [(char, char); 3] = [('t', '\t'), ('n', '\n'), ('r', '\r')];
 
-/// Knows the column of each field.
+/// Builds the INSERT statements for CSV records with one fixed mapping of fields to columns.
 pub(super) struct CsvInserts {
+    /// The unquoted text that stands for NULL (`--null`).
     null: String,
     pub(super) is_tsv: bool,
+    /// Whether each separator is followed by a space that is not data.
     pub(super) is_spaced: bool,
-    /// The start of every statement.
+    /// The start of every INSERT, up to the first value.
     pub(super) head: Vec<u8>,
-    /// Fields that every row must have, once that is known.
+    /// The number of fields that every row must have, once it is known.
     pub(super) width: Option<usize>,
-    /// The names of the columns, where they were given.
+    /// The column names from the header or `--columns`. Empty if there are none.
     pub(super) names: Vec<String>,
     pub(super) types: ValueConverter,
     pub(super) sums: ColumnSums,
 }
 
-/// Why a record is no row. Fields are counted from 1.
+/// Why a record cannot become a row. Fields are counted from 1.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CsvRowError {
     #[error("a row of {0} fields among rows of {1}")]
@@ -67,7 +73,7 @@ impl CsvInserts {
         }
     }
 
-    /// The record as SQL.
+    /// Returns the INSERT for `record`.
     pub(super) fn statement(&mut self, record: &CsvRecord) -> Result<Vec<u8>, CsvRowError> {
         if record.fields().any(|(field, is_quoted)| !is_quoted && holes::has_hole(field)) {
             return Err(DamagedLine.into());
@@ -88,7 +94,8 @@ impl CsvInserts {
             let is_shifted = self.is_spaced && !is_quoted;
             let field = if is_shifted { field.trim_ascii_start() } else { field };
             statement.extend_from_slice(if index == 0 { b"" } else { b"," });
-            // Some programs quote every field. Only a TSV tells empty text from NULL for certain.
+            // A blank field in a numeric column is NULL even if it is quoted, because some programs
+            // quote every field. Only TSV reliably distinguishes empty text from NULL.
             let is_nothing =
                 field.trim_ascii().is_empty() && !self.is_tsv && self.types.is_number(index);
             if is_nothing || (!is_quoted && field == self.null.as_bytes()) {
@@ -121,7 +128,8 @@ impl CsvInserts {
         fields.filter(|(index, text)| self.types.is_number(*index) && *text != self.null)
     }
 
-    /// Whether the record has the right width, and numbers where they belong.
+    /// Whether the record has the right number of fields, and a number or NULL in each numeric
+    /// column.
     pub(super) fn fits(&self, record: &CsvRecord) -> bool {
         let fits = |(index, (field, _)): (usize, (&[u8], bool))| {
             let text = String::from_utf8_lossy(field.trim_ascii());
@@ -131,12 +139,14 @@ impl CsvInserts {
         self.width == Some(record.len()) && record.fields().enumerate().all(fits)
     }
 
-    /// The first field that is a number for a column of numbers.
+    /// Returns the first field that is a number in a numeric column, which suggests that the record
+    /// is not a header.
     pub(super) fn first_value<'r>(&self, record: &'r CsvRecord) -> Option<&'r str> {
         record.texts().find(|(index, text)| self.types.is_value(*index, text)).map(|it| it.1)
     }
 
-    /// Returns a warning if nothing shows that the line which `--columns` replaces is a header.
+    /// With `--columns`, the first line is discarded as the header. Returns a warning if that line,
+    /// `record`, does not look like a header.
     pub(super) fn header_warning(&self, name: &str, record: &CsvRecord) -> Option<String> {
         let said = format!("{name}:{}: this line was taken for names and left out", record.line);
         if let Some(value) = self.first_value(record) {
@@ -151,9 +161,10 @@ impl CsvInserts {
         })
     }
 
-    /// Whether a record with the label of a total is one.
+    /// Whether a record that is labelled like a total really is a total.
     pub(super) fn is_true_total(&self, record: &CsvRecord) -> bool {
-        // A company may be called Total. Its row fits the table, and holds no sum.
+        // The label is not enough, because a company may be called Total. Such a row fits the table
+        // and holds no sum.
         let is_misfit = |(index, text): (usize, &str)| {
             self.types.is_number(index) && layout::is_total_label(text.as_bytes())
         };
@@ -171,7 +182,8 @@ pub(super) fn header_needed(name: &str) -> Failure {
     Failure::bad_file(format!("{name} is empty: it should begin with the names"))
 }
 
-/// Numbers need conversion, and the types of the columns are `unread`.
+/// Returns the failure for numbers that need conversion when the column types could not be read
+/// because of `schema_error`.
 pub(super) fn types_needed(unread: &Failure) -> Failure {
     let what = "cannot see which columns hold numbers, and some have a comma or a point";
     let text = format!("{unread} ({what}; --decimal as-is leaves numbers unchanged)");

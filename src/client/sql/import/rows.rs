@@ -1,4 +1,8 @@
-//! Turns the rows of a file into INSERT statements.
+//! Presents an imported CSV or JSON file as a sequence of INSERT statements, so that the code that
+//! sends them is independent of the format.
+//!
+//! Each statement keeps the line number of its row for error messages. A *pause* means that a pipe
+//! has no more data for now, so that a batch can be sent early.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -29,21 +33,22 @@ pub(super) trait RowReader {
     fn lines_done(&self) -> u64;
 }
 
-/// Names and types, or none if the table is missing. The failure is that of a user who may only write.
+/// The names and declared types of the target table's columns, which are empty if the table does
+/// not exist. The lookup fails for a user who may only write.
 pub(super) type TargetColumns = Result<Vec<(String, String)>, Failure>;
 
-/// What an [`RowReader`] finds out before the first row.
+/// What a [`RowReader`] learns before the first row.
 pub(super) struct ImportHeader {
-    /// The names of the columns, where they were given.
+    /// The column names from the header, `--columns` or the first JSON object. May be empty.
     pub(super) names: Vec<String>,
-    /// The line of the names.
+    /// The line on which the names were found.
     pub(super) line: u64,
     pub(super) notes: Rc<RefCell<ImportNotes>>,
-    /// A warning that the line of the names looks like a row.
+    /// A warning that the line that was treated as the header looks like a row.
     pub(super) header_warning: Option<String>,
 }
 
-/// The rows of a file.
+/// The rows of a file in either format, and the statement that creates their table.
 pub(super) struct ImportRows {
     input: Box<dyn RowReader>,
     pub(super) start: ImportHeader,
@@ -73,11 +78,11 @@ impl ImportRows {
     ) -> Result<ImportRows, Failure> {
         let detected = detect::open(import, open_text(import, session, pipe)?)?;
         if let Some(pipe) = pipe {
-            // The header is read whole.
+            // Wait through pauses, so that the header is read completely.
             pipe.state().reports_pauses = false;
         }
         let target = match catalog::columns(session, &import.table) {
-            // The import itself would wait and fail in the same way.
+            // Fail now, because the import itself would wait and fail in the same way.
             Err(why) if matches!(why.status, Status::Unreachable | Status::NotReady) => {
                 return Err(why);
             }
@@ -112,7 +117,7 @@ impl ImportRows {
         Some((*line, trial(&self.table, names)))
     }
 
-    /// Adds the next row; false at the end or at a pause.
+    /// Appends the next row to `inserts`. Returns false at the end of the input or at a pause.
     pub(super) fn next(&mut self, inserts: &mut InsertBuffer) -> Result<bool, Failure> {
         let Some((statement, line)) = self.input.next()? else { return Ok(false) };
         self.has_rows = true;
@@ -121,7 +126,8 @@ impl ImportRows {
         Ok(true)
     }
 
-    /// Reads on to find the line of `row`, counted from 1.
+    /// Reads through the input to find the line number of the row with number `row`, counted
+    /// from 1.
     pub(super) fn line_of(mut self, row: u64) -> Option<u64> {
         (0..row).try_fold(0, |_, _| Some(self.input.next().ok()??.1))
     }
@@ -137,7 +143,7 @@ impl InsertBuffer {
         self.ends.len() as u64
     }
 
-    /// Each statement with the line of its row.
+    /// Yields each statement with the line number of its row.
     pub(super) fn statements(&self) -> impl Iterator<Item = (u64, &str)> {
         let mut start = 0;
         self.ends.iter().map(move |&(end, line)| {
@@ -171,13 +177,15 @@ fn open_text(
     })))
 }
 
-/// An INSERT of no row, which fails if the table or a column is missing.
+/// Returns an INSERT that adds no row, but fails if the table or a column is missing.
 pub(super) fn trial(table: &str, names: &[String]) -> String {
     let names: Vec<String> = names.iter().map(|name| literal::quote_name(name)).collect();
     let (table, nulls) = (literal::quote_name(table), vec!["NULL"; names.len()].join(","));
     format!("INSERT INTO {table}({}) SELECT {nulls} WHERE 0", names.join(","))
 }
 
+/// Returns the CREATE TABLE statement for `--create`. `declared` is appended to each column name,
+/// so it is empty or a type with a leading space.
 pub(super) fn create(import: &ImportCommand, columns: &[String], declared: &str) -> String {
     let (table, stamp) = (literal::quote_name(&import.table), import.stamp.as_deref());
     let mut columns: Vec<String> =

@@ -1,10 +1,12 @@
-//! `--stamp`: adds the time at which its line was read to each row.
+//! `import --follow --stamp COLUMN`: adds to each row the time at which its line was read.
+//!
+//! The time is written as Unix seconds or as UTC text, depending on the column's declared type.
 
 use super::columns::find_column;
 use crate::client::failure::Failure;
 use crate::util::utc;
 
-/// The last column of each INSERT.
+/// The column that receives the time of arrival. It is the last column of each INSERT.
 #[derive(Clone)]
 pub(super) struct ArrivalStamp {
     pub(super) column: String,
@@ -15,24 +17,27 @@ pub(super) struct ArrivalStamp {
 enum TimeForm {
     Seconds,
     SecondsWithFraction,
-    /// As SQLite's `datetime('now', 'subsec')`.
+    /// The format of SQLite's `datetime('now', 'subsec')`.
     Text,
 }
 
-/// Substrings of type names. The first match wins, and any other type gets whole seconds.
+/// Maps substrings of a declared type to a format. The first match wins, and any other type gets
+/// whole seconds.
 const FORMS: [(&[&str], TimeForm); 3] = [
     (&["INT"], TimeForm::Seconds),
     (&["CHAR", "CLOB", "TEXT", "DATE", "TIME"], TimeForm::Text),
     (&["REAL", "FLOA", "DOUB"], TimeForm::SecondsWithFraction),
 ];
 
-/// A row has a value for the column of the stamp. SQLite would silently use only one of the two.
+/// The input has its own value for the column of `--stamp`. SQLite would silently use only one of
+/// the two values.
 #[derive(Debug, thiserror::Error)]
 #[error("the input has the column {0:?} itself: give --stamp another column, or leave it out")]
 pub(super) struct StampedTwice(String);
 
 impl ArrivalStamp {
-    /// `table` has the names and types of the columns, or nothing if they are unknown.
+    /// Finds the column `name` in `table`, which lists the names and types of the columns and is
+    /// empty if they are unknown.
     pub(super) fn new(name: &str, table: &[(String, String)]) -> Result<Self, Failure> {
         let names: Vec<&str> = table.iter().map(|(name, _)| name.as_str()).collect();
         let Some(column) = find_column(name, &names).or(names.is_empty().then_some(name)) else {
@@ -55,7 +60,8 @@ impl ArrivalStamp {
         Ok(())
     }
 
-    /// Adds a Unix time as the last value of a statement that ends with `);`.
+    /// Adds the Unix time `milliseconds` as the last value of `statement`, which must end with
+    /// `);`.
     pub(super) fn push_value(&self, statement: &mut String, milliseconds: i64) {
         let (seconds, fraction) = (milliseconds / 1000, milliseconds % 1000);
         let value = match self.form {

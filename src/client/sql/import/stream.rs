@@ -1,7 +1,8 @@
-//! Streams a large import as SQL, generated during the upload.
+//! Streams an import that is too large for one `/db/execute` request to `/db/load`, generating the
+//! SQL during the upload.
 //!
 //! The body is `BEGIN; INSERT ...; COMMIT;`. A bad row aborts the request, and the server runs
-//! nothing from an incomplete body.
+//! nothing from an incomplete body, so the import is still atomic.
 
 use std::cell::RefCell;
 use std::io;
@@ -17,16 +18,17 @@ use crate::client::session::Session;
 use crate::db::delta::in_pieces;
 use crate::os::fs;
 
-/// Response timeout after the last byte. The server then runs the SQL, at minutes per gigabyte.
+/// How long to wait for the response after the last byte. The server only then runs the SQL, which
+/// takes minutes per gigabyte.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Bytes generated at a time. Larger pieces are no faster.
+/// The number of bytes to generate at a time. Larger chunks are no faster.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Generates the request body.
 struct ImportBody {
     rows: ImportRows,
-    /// The first piece, until it is read.
+    /// The first chunk, until it has been read. After that, the body cannot be sent again.
     start: Option<String>,
     count: u64,
     is_whole: bool,
@@ -64,7 +66,8 @@ pub(super) fn send(
     Ok(text.borrow().count)
 }
 
-/// Translates the statement number in a server error to a line or row.
+/// Converts the server's error into a failure that reports the file's line instead of the statement
+/// number. That requires reading the file again, so for a pipe it reports the row number.
 fn refused(session: &mut Session, import: &ImportCommand, rows: &ImportRows, why: &str) -> Failure {
     let name = &rows.name;
     // Skip BEGIN and the optional CREATE TABLE.
@@ -82,7 +85,8 @@ fn refused(session: &mut Session, import: &ImportCommand, rows: &ImportRows, why
 }
 
 impl ImportBody {
-    /// Makes the next piece, which is empty at the end. Saves the failure of a bad row.
+    /// Generates the next chunk, which is empty at the end. If a row is bad, saves its failure in
+    /// `self.failure`.
     fn fill(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
         if let Some(start) = self.start.take() {
             *piece = start.into_bytes();

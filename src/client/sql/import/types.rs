@@ -1,8 +1,10 @@
-//! Converts values to suit their column types.
+//! Converts imported values to suit the declared types of their columns.
 //!
-//! SQLite accepts `2,50` as a number, `TRUE` as a boolean and `31.12.2024` as a date, but stores
-//! text that comparisons then miss. Unambiguous values are converted. Text in a column of numbers
-//! is refused, because it spoils every sum. Other mismatches are inserted and reported at the end.
+//! SQLite accepts `2,50` in a numeric column, `TRUE` in a boolean column and `31.12.2024` in a date
+//! column, but stores them as text, which comparisons then miss. Unambiguous values are therefore
+//! converted. A value that still does not suit its column is a *misfit*. In a numeric column a
+//! misfit is refused unless `--misfits` is given, because it spoils every sum. Other misfits are
+//! inserted unchanged, and reported at the end.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -21,7 +23,7 @@ use super::options::MismatchPolicy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ColumnKind {
     Number,
-    /// A type that SQLite takes for numeric, but whose name does not promise numbers.
+    /// A type that SQLite treats as numeric, but whose name does not imply numbers.
     Unknown,
     Text,
     Blob,
@@ -30,8 +32,8 @@ enum ColumnKind {
     Other,
 }
 
-/// Substrings of type names. The first match wins. Any other name is numeric for SQLite
-/// (<https://sqlite.org/datatype3.html>, section 3.1).
+/// Maps substrings of a declared type to a kind. The first match wins. SQLite treats any other type
+/// as numeric (`https://sqlite.org/datatype3.html`, section 3.1).
 const KINDS: [(&[&str], ColumnKind); 9] = [
     (&["POINT", "INTERVAL"], ColumnKind::Unknown),
     (&["INT"], ColumnKind::Number),
@@ -44,15 +46,15 @@ const KINDS: [(&[&str], ColumnKind); 9] = [
     (&["NUMERIC", "NUMBER", "DECIMAL", "MONEY", "CURRENCY"], ColumnKind::Number),
 ];
 
-/// Reads the values of one file. Clones share their notes.
+/// Converts the values of one file. Clones share the same `ImportNotes`.
 #[derive(Clone, Debug)]
 pub(super) struct ValueConverter {
-    /// The columns of the table. It is empty if the table is missing or cannot be seen.
+    /// The columns of the table. Empty if the table does not exist or its schema cannot be read.
     table: Vec<ImportColumn>,
     /// The column of each field.
     fields: Vec<ImportColumn>,
     pub(super) numbers: NumberParser,
-    /// The decimal sign of each field of the next row, where `--follow` has chosen one.
+    /// The decimal separator for each field of the next row, where `--follow` has chosen one.
     pub(super) signs: Vec<Option<Decimal>>,
     misfits: Option<MismatchPolicy>,
     notes: Rc<RefCell<ImportNotes>>,
@@ -64,16 +66,17 @@ struct ImportColumn {
     kind: ColumnKind,
 }
 
-/// What is reported after the import.
+/// Counts and remarks that are collected during the import, and reported at its end.
 #[derive(Debug, Default)]
 pub(super) struct ImportNotes {
     /// Values inserted unchanged although they do not fit the column type.
     pub(super) count: u64,
+    /// The first such value, and its line.
     first: String,
     line: u64,
-    /// Other values that became NULL: NaN in JSON, and those for which `--misfits null` asks.
+    /// Values that were stored as NULL: NaN in JSON, and misfits with `--misfits null`.
     pub(super) nulls: u64,
-    /// Rows left out, as `--total-rows skip` asks.
+    /// Rows that were skipped because of `--total-rows skip`.
     pub(super) totals: u64,
     /// The line of a last row that was imported although it is labelled as a total.
     pub(super) labelled: Option<u64>,
@@ -86,7 +89,7 @@ pub(super) struct ImportNotes {
 /// Why a value is refused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConversionError {
-    /// A number is ambiguous, or written unlike the others.
+    /// A number is ambiguous, or uses a different decimal separator from the other numbers.
     #[error("{0}")]
     Decimal(BadNumber),
     #[error(
@@ -121,7 +124,8 @@ impl ValueConverter {
         }
     }
 
-    /// Takes the names and types of the table's columns. `None` if the user may only write.
+    /// Sets the names and declared types of the table's columns. `None` means that they could not
+    /// be read, as for a user who may only write.
     pub(super) fn set_columns(&mut self, columns: Option<&[(String, String)]>) {
         let column = |(name, declared): &(String, String)| ImportColumn {
             name: name.clone(),
@@ -131,17 +135,17 @@ impl ValueConverter {
         self.notes.borrow_mut().is_unchecked = columns.is_none();
     }
 
-    /// The names of the table's columns.
     pub(super) fn names(&self) -> Vec<&str> {
         self.table.iter().map(|column| column.name.as_str()).collect()
     }
 
-    /// Assigns the fields to the named columns, or to all if `names` is empty. Returns the names
-    /// as SQL needs them.
+    /// Maps the fields to the columns in `names`, or to all columns if `names` is empty. Returns
+    /// the names as they are spelled in the table, for use in SQL.
     pub(super) fn choose(&mut self, names: &[String]) -> Vec<String> {
         let (mut names, all) = (names.to_vec(), self.names());
         for index in 0..names.len() {
-            // SQLite would silently use only one of two fields for a column.
+            // Do not map two fields to one column, because SQLite would silently use only one of
+            // them.
             let is_free = |column: &&str| !names.iter().any(|it| it.eq_ignore_ascii_case(column));
             if let Some(column) = columns::find_column(&names[index], &all).filter(is_free) {
                 column.clone_into(&mut names[index]);
@@ -176,7 +180,7 @@ impl ValueConverter {
         }
     }
 
-    /// Returns the running count of values that do not fit their column type.
+    /// Returns a shared handle to the notes of this import.
     pub(super) fn notes(&self) -> Rc<RefCell<ImportNotes>> {
         Rc::clone(&self.notes)
     }
@@ -191,7 +195,8 @@ impl ValueConverter {
         self.kind(index) == Some(ColumnKind::Text)
     }
 
-    /// Whether `text` looks like data rather than a header. Unknown columns count as numeric.
+    /// Whether `text` looks like data for the column at `index`, rather than like a header. Unknown
+    /// columns count as numeric.
     pub(super) fn is_value(&self, index: usize, text: &str) -> bool {
         match self.kind(index) {
             Some(ColumnKind::Other | ColumnKind::Text | ColumnKind::Blob) => false,
@@ -203,7 +208,7 @@ impl ValueConverter {
         }
     }
 
-    /// Converts a CSV field for the column at `index`. `None` is NULL.
+    /// Converts a CSV field for the column at `index`. Returns `None` for NULL.
     pub(super) fn read<'t>(
         &mut self,
         index: usize,
@@ -211,7 +216,7 @@ impl ValueConverter {
         line: u64,
     ) -> Result<Option<Cow<'t, str>>, ConversionError> {
         let read = match self.kind(index) {
-            // `query` writes infinity so.
+            // This is how `query` prints infinity.
             Some(ColumnKind::Number) if text == "Infinity" => "9e999".into(),
             Some(ColumnKind::Number) if text == "-Infinity" => "-9e999".into(),
             Some(ColumnKind::Number | ColumnKind::Unknown) => {
@@ -231,7 +236,7 @@ impl ValueConverter {
         Ok(self.keeps_misfit(index, text, line)?.then(|| text.into()))
     }
 
-    /// Checks a JSON string, which is never converted. False means that it becomes NULL.
+    /// Checks a JSON string, which is never converted. Returns false if it must be stored as NULL.
     pub(super) fn keeps_string(
         &self,
         index: usize,
@@ -254,7 +259,8 @@ impl ValueConverter {
         self.kind(index) == Some(ColumnKind::Date)
     }
 
-    /// Whether text suits the column at `index`, whichever format it comes from.
+    /// Whether `text`, from CSV or JSON, suits the column at `index`. Fails for an integer that
+    /// would lose digits.
     fn fits(&self, index: usize, text: &str) -> Result<bool, ConversionError> {
         Ok(match self.kind(index).unwrap_or(ColumnKind::Other) {
             ColumnKind::Other | ColumnKind::Text => true,
@@ -269,7 +275,8 @@ impl ValueConverter {
         })
     }
 
-    /// Refuses or counts a value that does not fit. False means that it becomes NULL.
+    /// Refuses or counts a value that does not suit its column. Returns false if it must be stored
+    /// as NULL.
     fn keeps_misfit(&self, index: usize, text: &str, line: u64) -> Result<bool, ConversionError> {
         let ImportColumn { name, kind } = &self.fields[index];
         if *kind == ColumnKind::Number && self.misfits.is_none() {
@@ -288,7 +295,8 @@ impl ValueConverter {
     }
 }
 
-/// Characters of a value that a message shows. They are enough to find it in its line.
+/// The number of characters of a value that a message shows, which is enough to find the value in
+/// its line.
 const SHOWN_CHARACTERS_MAX: usize = 40;
 
 fn shortened(text: &str) -> String {
@@ -318,7 +326,7 @@ fn kind_of(declared: &str) -> ColumnKind {
     known.map_or(rest, |(_, kind)| *kind)
 }
 
-/// Whether this is an integer that neither an INTEGER nor a REAL gives back.
+/// Whether `digits` is an integer that neither an INTEGER nor a REAL can store without changing it.
 pub(super) fn loses_digits(digits: &str) -> bool {
     !digits.contains(['.', 'e', 'E'])
         && digits.parse::<i64>().is_err()
@@ -331,8 +339,9 @@ fn is_number(text: &str) -> bool {
     text.parse::<f64>().is_ok() && !text.ends_with(|last: char| last.is_ascii_alphabetic())
 }
 
-/// Numbers up to this are taken for spreadsheet day counts since 1900 or 1904, which reach it in
-/// the year 2173. As Unix seconds they would cover only about the first day of 1970.
+/// Numbers up to this value are assumed to be a spreadsheet's count of days since 1900 or 1904,
+/// which reaches it in the year 2173. As Unix seconds they would cover only about the first day
+/// of 1970.
 const SPREADSHEET_DAYS_MAX: f64 = 100_000.0;
 
 /// Whether `text` starts with `YYYY-MM-DD`, or is Unix seconds or a Julian day.

@@ -1,7 +1,9 @@
-//! `quorlite sqlite3` is `script` with the command line and the error rules of SQLite's shell.
+//! `quorlite sqlite3`: runs scripts that were written for SQLite's shell against the cluster. It is
+//! the `script` command with the command line and the error rules of that shell.
 //!
-//! An error skips the rest of its line, and its transaction goes on. What cannot happen to a local
-//! file ends the script, so that no statement of a lost transaction runs by itself.
+//! As in `sqlite3`, an error skips the rest of its line, and an open transaction continues. An
+//! error that cannot happen with a local file, such as a lost session, ends the script, so that the
+//! remaining statements of a lost transaction do not commit individually.
 
 use std::io::{self, IsTerminal as _};
 
@@ -58,7 +60,8 @@ pub(in crate::client) struct Sqlite3Command {
 }
 
 impl Sqlite3Command {
-    /// Becomes the real `sqlite3` if the call is not for the cluster.
+    /// Replaces this process with the real `sqlite3` if the database on the command line does not
+    /// mean the cluster.
     pub(in crate::client) fn pass_on_other_file(&self) -> Result<(), Failure> {
         placeholder::pass_on_other_file(&self.words)
     }
@@ -97,7 +100,7 @@ impl ScriptRunner<'_> {
                 self.mode.set_option(option.0, option.1);
             }
         }
-        // In `sqlite3`, errors up to here count only with -bail.
+        // As in `sqlite3`, errors in `-init` and `-cmd` count only with `-bail`.
         self.has_failed = false;
         for (index, text) in line.arguments.iter().enumerate() {
             if !self.has_failed && !self.has_quit {
@@ -113,6 +116,8 @@ impl ScriptRunner<'_> {
         interpreter::run(self, InputFile::open("-")?.into_input(Syntax::Sqlite3))
     }
 
+    /// Handles one statement by the rules of `sqlite3`. The client itself handles `VACUUM INTO` and
+    /// the pragmas that only tune a local file.
     pub(super) fn take_as_sqlite3(&mut self, mut statement: InputStatement) -> Result<(), Failure> {
         let (refusal, class) = (self.refusal(&statement), statement.class);
         let begins = class.begins() && !self.nesting.is_open();
@@ -149,10 +154,13 @@ impl ScriptRunner<'_> {
         if self.is_transaction_full() { self.send() } else { Ok(()) }
     }
 
+    /// If the database name is only guessed to mean the cluster, checks that `statement` may run
+    /// there. See `guessed_names`.
     fn check_guessed_name(&mut self, statement: &InputStatement) -> Result<(), Failure> {
         if self.guessed_name.as_ref().is_some_and(GuessedName::may_query) {
             self.send()?;
-            // That may have shown an error earlier in the line.
+            // Sending may have revealed an error earlier in this line, so that the statement is
+            // skipped.
             if self.skips_line && statement.is_joined {
                 return Ok(());
             }
@@ -163,7 +171,8 @@ impl ScriptRunner<'_> {
         checked
     }
 
-    /// Why a statement must not go to the server.
+    /// Returns the failure for a statement that must not be sent, because it is unsupported or
+    /// violates `-readonly`.
     fn refusal(&self, InputStatement { sql, class, .. }: &InputStatement) -> Option<Failure> {
         let what = match class {
             StatementClass::Attach => "ATTACH or DETACH",
@@ -185,7 +194,8 @@ impl ScriptRunner<'_> {
         (writes && self.is_read_only).then(read_only)
     }
 
-    /// Notes that `last` has failed in the session.
+    /// Called after `last` failed in the session. Makes the script stop if its transaction was
+    /// lost, or if `last` was a BEGIN that opened none.
     pub(super) fn end_if_transaction_is_lost(&mut self, last: &InputStatement) {
         let stream = &self.sender.stream;
         let has_not_begun = last.class.is_begin() && !stream.is_open;
@@ -193,7 +203,8 @@ impl ScriptRunner<'_> {
     }
 }
 
-/// An argument is one dot-command, or SQL that ends at its first error.
+/// Turns a command-line argument into an input. An argument is either one dot-command, or SQL that
+/// stops at its first error.
 fn argument(name: &str, text: &str) -> Input {
     let is_command = text.starts_with('.');
     let mut kind = if is_command { ItemKind::Command } else { ItemKind::Statement };

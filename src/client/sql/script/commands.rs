@@ -1,4 +1,9 @@
-//! The dot-commands of `script` and `sqlite3`.
+//! Dispatches the dot-commands (`.mode`, `.import`, `.dump` and so on) of `script` and
+//! `quorlite sqlite3`.
+//!
+//! This file has the table of commands, and implements those that control the runner itself. The
+//! others are in `client::sql::sqlite3`. Pending statements are normally sent before a command
+//! runs, so that output and effects keep the order of the script.
 
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
@@ -16,11 +21,12 @@ type ContextCommand = fn(&mut DotContext<'_>, &[String]) -> Result<(), Failure>;
 
 #[derive(Clone, Copy)]
 enum DotAction {
-    /// It sets how rows look.
+    /// Changes how rows are printed.
     Format(ContextCommand),
-    /// It uses the database.
+    /// Reads the database.
     Reads(ContextCommand),
     Writes(ContextCommand),
+    /// Needs access to the runner itself.
     Control(fn(&mut ScriptRunner<'_>, &[String]) -> Result<(), Failure>),
     ReadFile,
 }
@@ -51,7 +57,7 @@ const COMMANDS: [(&str, usize, DotAction); 22] = [
     ("width", 2, DotAction::Format(modes::width)),
 ];
 
-/// Switches that are always off here. A script may say so.
+/// Settings of `sqlite3` that are always off here. A script may turn them off, but not on.
 const ALWAYS_OFF: [&str; 5] = ["changes", "echo", "eqp", "stats", "timer"];
 
 impl ScriptRunner<'_> {
@@ -68,7 +74,8 @@ impl ScriptRunner<'_> {
                 self.begin_whole(line)?;
             }
         }
-        // A transaction stays one request if nothing can tell the difference.
+        // Do not split a transaction into several requests if the command cannot observe the
+        // difference.
         let is_setting = is_shell_setting(text);
         let can_wait = match found {
             Some(("quit" | "exit", ..)) | None => true,
@@ -122,6 +129,8 @@ impl ScriptRunner<'_> {
         Ok(())
     }
 
+    /// Handles the failure of a dot-command. In `script`, a failed shell setting (`is_setting`)
+    /// only causes a warning.
     pub(super) fn fail_command(
         &mut self,
         line: u64,
@@ -132,7 +141,7 @@ impl ScriptRunner<'_> {
             return Err(failure);
         }
         if is_setting && !self.is_sqlite3 {
-            // `script` was released as accepting these lines.
+            // For compatibility, because released versions of `script` accept these lines.
             terminal::warn(format!("{}; the line is skipped", self.at(line, &failure)));
             return Ok(());
         }
@@ -163,12 +172,14 @@ impl ScriptRunner<'_> {
         Ok(())
     }
 
-    /// A program that has asked for a format must get nothing else.
+    /// Fails if `--format` has selected a format other than the default, because a program that
+    /// requested that format must get no other output.
     fn check_no_format(&self) -> Result<(), Failure> {
         let text = "--format decides what is printed, and not .mode, .headers, .print and the like";
         if self.style.format == RowFormat::Table { Ok(()) } else { Err(Failure::usage(text)) }
     }
 
+    /// Switches to the output modes of `sqlite3`, and requests exact values from the server.
     pub(super) fn print_as_sqlite3(&mut self) {
         if !std::mem::replace(&mut self.has_mode, true) {
             self.url_parameters.push(LOSSLESS.to_owned());
@@ -199,11 +210,11 @@ fn bail(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> 
         return Err(Failure::usage("--keep-going decides what follows an error, and not .bail"));
     }
     runner.script.keep_going = keeps_going;
-    // `sqlite3` also bails out for an earlier error.
+    // Like `sqlite3`, `.bail on` also stops the script if an error occurred earlier.
     if runner.has_failed && !keeps_going { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
 }
 
-/// Without a status it ends only the current file, as in `sqlite3`.
+/// `.exit`. Without a status it ends only the current file, as in `sqlite3`.
 fn exit(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     runner.input.end();
     runner.has_quit = runner.input.depth == 0;
@@ -237,7 +248,8 @@ fn print(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure>
     Ok(writeln!(runner.context().out(), "{}", words.join(" "))?)
 }
 
-/// Writes wait for their turn on the server anyway, so only the pragma shows the value.
+/// `.timeout`. Writes wait for their turn on the server anyway, so the value only affects what
+/// `PRAGMA busy_timeout` prints.
 fn timeout(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     let milliseconds = words.first().map_or("0", String::as_str);
     runner.tuning.answer(&format!("PRAGMA busy_timeout={milliseconds}"));

@@ -1,4 +1,6 @@
-//! Takes the items of a script from the interpreter, and ends the script.
+//! Connects `ScriptRunner` to the interpreter, which splits a script into items (statements and
+//! dot-commands) and passes them on through the `Dialect` trait. Also cleans up at the end of a
+//! script.
 
 use std::io;
 
@@ -42,7 +44,8 @@ impl Dialect for ScriptRunner<'_> {
     }
 
     fn catch_up(&mut self) -> Result<(), Failure> {
-        // Errors name the file that is running, so a nested file leaves nothing pending.
+        // Errors report the name of the file that is running, so a nested file must leave no
+        // statements pending.
         if self.begun.is_none() || self.input.depth > 0 {
             self.send_early_or_fail(self.line)?;
         }
@@ -60,7 +63,8 @@ impl ScriptRunner<'_> {
         if self.send_early()? { Ok(()) } else { Err(self.at(line, &Failure::usage(text))) }
     }
 
-    /// Ends the session and the output, and gives the outcome of the whole script.
+    /// Closes the session and the output, and returns the outcome of the whole script. After
+    /// `.exit` with a nonzero status, exits the process instead.
     pub(super) fn finish(mut self, ran: Result<(), Failure>) -> Result<(), Failure> {
         self.sender.stream.close(&mut self.session.client);
         let closed = self.redirect.close().and(self.flush());
@@ -68,7 +72,7 @@ impl ScriptRunner<'_> {
             closed?;
             private_folder::leave();
             interrupt::unwatch();
-            // `Status` has only our own statuses.
+            // Exit directly, because `Status` cannot represent an arbitrary exit status.
             signal_hook::low_level::exit(status);
         }
         ran?;

@@ -1,8 +1,19 @@
-//! `script` runs the statements of a file in one session, split as SQLite splits them.
+//! The `script` command, which runs the statements of a file in one server session, split as SQLite
+//! splits them. `quorlite sqlite3` uses the same runner with different error rules.
 //!
-//! Only one request is gathered at a time. It holds statements that commit one by one, or as much
-//! of one transaction as fits. This file gathers the requests, and `outcomes` reports them.
-//! `dialect` feeds it, `commands` has the dot-commands, and `as_sqlite3` is `quorlite sqlite3`.
+//! The interpreter (`client::interpreter`) reads the file and passes each statement or dot-command
+//! to `ScriptRunner`. The runner collects statements into one request at a time, so that it never
+//! holds a whole large file in memory. A request contains either statements that each commit
+//! separately, or as much of one transaction as fits.
+//!
+//! | file               | purpose                                                  |
+//! |--------------------|----------------------------------------------------------|
+//! | this file          | collects statements into requests                        |
+//! | `dialect`          | receives the interpreter's items, and ends the script    |
+//! | `outcomes`         | sends the requests, and reports their results            |
+//! | `commands`         | dispatches the dot-commands                              |
+//! | `file_transaction` | the file's own BEGIN and COMMIT under `--transaction`    |
+//! | `as_sqlite3`       | `quorlite sqlite3`                                       |
 
 mod as_sqlite3;
 mod commands;
@@ -77,7 +88,8 @@ struct ScriptRules {
     keep_going: bool,
 }
 
-/// The script's progress, reported on a signal.
+/// How many statements have taken effect, and up to which line. This is reported if a signal
+/// interrupts the script.
 #[derive(Clone, Copy, Default)]
 struct ScriptProgress {
     statements: usize,
@@ -87,20 +99,22 @@ struct ScriptProgress {
 /// The state of a running script.
 struct ScriptRunner<'a> {
     script: ScriptRules,
-    /// Whether it follows the rules of `sqlite3`. Then `begun` stays `None`.
+    /// Whether the script runs as `quorlite sqlite3`. If so, `transaction_line` stays `None`.
     is_sqlite3: bool,
     is_read_only: bool,
-    /// The file name of `sqlite3`, unless it is a placeholder.
+    /// For `quorlite sqlite3`: the database name on the command line, if it is only guessed to mean
+    /// the cluster because no placeholder file is configured.
     guessed_name: Option<GuessedName>,
     session: &'a mut Session,
     input: Input,
-    /// The line of the last item.
+    /// The line of the latest statement or dot-command.
     line: u64,
     sender: StatementSender,
     style: RowStyle,
     url_parameters: Vec<String>,
     mode: OutputMode,
-    /// Whether `mode` prints the rows, instead of `style`.
+    /// Whether rows are printed by `mode` (the output modes of `sqlite3`) instead of by `style`
+    /// (`--format`).
     has_mode: bool,
     redirect: Redirect,
     parameters: ScriptParameters,
@@ -109,14 +123,16 @@ struct ScriptRunner<'a> {
     /// The statements that are not sent yet.
     pending: PendingStatements,
     nesting: TransactionNesting,
-    /// The first line of the transaction that `pending` belongs to.
+    /// The line on which the open transaction began. The statements in `pending` belong to that
+    /// transaction.
     begun: Option<u64>,
-    /// Whether that transaction has failed, so that its other statements are left out.
+    /// Whether the open transaction has failed, so that its remaining statements are skipped.
     is_skipping: bool,
-    /// Whether the last statement has failed, so that `sqlite3` leaves out the rest of its line.
+    /// Whether the last statement failed, so that `quorlite sqlite3` skips the rest of its line.
     skips_line: bool,
+    /// The progress that has been committed.
     done: ScriptProgress,
-    /// `done` with the open transaction.
+    /// The progress including the statements of the open transaction.
     drafted: ScriptProgress,
     has_failed: bool,
     has_quit: bool,
@@ -141,7 +157,7 @@ impl ScriptCommand {
     }
 }
 
-/// Runs an input that does not fit one request of `execute`.
+/// Runs, as a script without dot-commands, an input that `execute` cannot send as one request.
 pub(super) fn run_for_execute(
     session: &mut Session,
     input: Input,
@@ -191,7 +207,7 @@ impl<'a> ScriptRunner<'a> {
     }
 
     fn run(&mut self, input: Input) -> Result<(), Failure> {
-        // Errors at the end name the file too.
+        // Set the name here too, so that errors after the end of the input still report the file.
         self.input.name.clone_from(&input.name);
         interpreter::run(self, input)?;
         match self.begun {
@@ -216,6 +232,8 @@ impl<'a> ScriptRunner<'a> {
         if self.sender.admit(&statement) { self.take(statement) } else { Ok(()) }
     }
 
+    /// Adds a statement to the pending request, and handles the beginning and end of transactions.
+    /// A misplaced BEGIN, COMMIT or ROLLBACK is refused without being sent.
     fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
         let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
         let mistake = match statement.class {
@@ -250,7 +268,8 @@ impl<'a> ScriptRunner<'a> {
     }
 
     fn begin(&mut self, statement: InputStatement) -> Result<(), Failure> {
-        // Sending may find a server without sessions, whose check must know what comes next.
+        // Update the nesting before sending. If the server turns out to have no sessions,
+        // `check_rest` must know that the following statements are in a transaction.
         self.nesting.follow(statement.class, &statement.sql);
         self.send()?;
         (self.begun, self.nesting) = (Some(statement.line), TransactionNesting::default());
@@ -262,9 +281,11 @@ impl<'a> ScriptRunner<'a> {
         self.begin(InputStatement::new("BEGIN".to_owned(), line))
     }
 
-    /// Adds a statement that commits by itself.
+    /// Adds a statement that commits by itself, and sends the request unless more statements can
+    /// share it.
     fn push_autocommit(&mut self, statement: InputStatement) -> Result<(), Failure> {
-        // Other statements may be slow, and --http-timeout counts for a whole request.
+        // Normally only plain INSERTs are batched, because other statements may be slow and
+        // `--http-timeout` applies to a whole request.
         let is_quick = statement.is_plain_insert() || (self.script.keep_going && !self.is_sqlite3);
         let is_alone = statement.need == Some(SessionNeed::State)
             || statement.class.is_read()
@@ -277,7 +298,8 @@ impl<'a> ScriptRunner<'a> {
         if is_alone || is_full || !is_quick { self.send() } else { Ok(()) }
     }
 
-    /// Adds a statement to the transaction.
+    /// Adds a statement to the open transaction, and sends the request if the transaction has ended
+    /// or the request is full.
     fn push_in_transaction(&mut self, statement: InputStatement) -> Result<(), Failure> {
         self.nesting.follow(statement.class, &statement.sql);
         if !self.is_skipping {
@@ -303,20 +325,23 @@ impl<'a> ScriptRunner<'a> {
         std::mem::take(&mut self.pending).list
     }
 
-    /// Reads the rest of the script, and refuses it if it needs the session that the server lacks.
+    /// Called when the server turns out to have no sessions. Reads the rest of the script, and
+    /// refuses it if any statement needs a session.
     fn check_rest(&mut self, unsent: &[InputStatement]) -> Result<(), Failure> {
-        // It is one request, which is one session on every server.
+        // With `--transaction` the script is one request, which acts as one session on every
+        // server.
         if self.script.transaction {
             return Ok(());
         }
-        // The files around a nested one cannot be checked from here.
+        // Inside a file that `.read` has opened, the enclosing files cannot be checked.
         if self.input.depth > 0 {
             return Err(self.at(unsent[0].line, &SendError::NoSessions.into()));
         }
         let name = self.input.name.clone();
         let mut has_written = false;
         let mut check = |statement: &InputStatement, is_open: bool| {
-            // A transaction is one request too, so it knows what it has counted itself.
+            // A transaction is also one request, so after its own INSERT it can read counters such
+            // as `last_insert_rowid()`.
             let is_known = is_open && has_written && statement.need == Some(SessionNeed::Counter);
             has_written = is_open && (has_written || statement.class == StatementClass::Insert);
             if is_known {
@@ -339,7 +364,8 @@ impl<'a> ScriptRunner<'a> {
         })
     }
 
-    /// Returns the failure. With `--keep-going`, an SQL error or refusal is only printed.
+    /// Returns `failure` as an error, which ends the script. With `--keep-going`, an SQL error or a
+    /// refusal is only printed.
     fn give_up(&mut self, failure: Failure) -> Result<(), Failure> {
         if !self.script.keep_going || failure.status != Status::Refused {
             return Err(failure);
@@ -349,6 +375,7 @@ impl<'a> ScriptRunner<'a> {
         Ok(())
     }
 
+    /// Prefixes the failure with the file name and `line`.
     fn at(&self, line: u64, failure: &Failure) -> Failure {
         Failure::new(failure.status, format!("{}:{line}: {}", self.input.name, failure.text))
     }

@@ -1,4 +1,9 @@
-//! Gives the statements of a script to the sender, and reports their outcomes.
+//! Sends the pending statements of a script, prints their results, and applies the error rules.
+//!
+//! The sender may handle only some of the statements in one request, so sending loops until none
+//! remain. To save memory, a run of INSERTs may be folded into one `InputStatement` (its `stored`
+//! field). Such a statement is unfolded when its rows must be handled individually, for example to
+//! report the line of an error.
 
 use std::slice;
 
@@ -35,7 +40,8 @@ impl ScriptRunner<'_> {
         Ok(())
     }
 
-    /// Sends all pending statements, and returns false if their transaction must be one request.
+    /// Sends all pending statements before their request is complete. Returns false, and sends
+    /// nothing, if their transaction must be a single request.
     pub(super) fn send_early(&mut self) -> Result<bool, Failure> {
         let is_one_request = self.begun.is_some()
             && self.sender.needs_one_request(&self.pending.list, !self.nesting.is_open());
@@ -45,13 +51,14 @@ impl ScriptRunner<'_> {
     fn error_rule(&self) -> ErrorRule {
         match self.begun {
             Some(_) => ErrorRule::FailTransaction { is_complete: !self.nesting.is_open() },
-            // `sqlite3` must leave out the rest of a line before it goes on.
+            // Not for `quorlite sqlite3`, which must skip the rest of a failed line before it
+            // continues.
             None if self.script.keep_going && !self.is_sqlite3 => ErrorRule::Continue,
             None => ErrorRule::Stop,
         }
     }
 
-    /// Runs the first statements, and returns how many are dealt with.
+    /// Sends one request with a prefix of `unsent`, and returns how many statements were handled.
     fn run_first(&mut self, unsent: &[InputStatement]) -> Result<usize, Failure> {
         self.skips_line &= self.is_sqlite3 && unsent[0].is_joined;
         if self.skips_line && unsent[0].stored.is_some() {
@@ -88,7 +95,7 @@ impl ScriptRunner<'_> {
                 return self.fail(sent[0].line, &failure).map(|()| count);
             }
             Err(SendError::Unsendable(line, failure)) => return Err(self.at(line, &failure)),
-            // The session may be gone, so not even --keep-going can go on.
+            // The session may be gone, so the script stops even with `--keep-going`.
             Err(error) => return Err(self.at_all(sent, &error.into())),
         };
         if let Err(failure) = answered {
@@ -145,7 +152,8 @@ impl ScriptRunner<'_> {
         Ok(())
     }
 
-    /// Handles the error of one statement. Its transaction fails with it.
+    /// Handles the error of one statement. In `script`, an open transaction is rolled back, and its
+    /// remaining statements are skipped.
     pub(super) fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
         let mut failure = self.at(line, failure);
         if self.begun.is_none() {
@@ -162,7 +170,7 @@ impl ScriptRunner<'_> {
         Ok(())
     }
 
-    /// Names the lines of a whole request in its failure.
+    /// Adds the line range of `statements` to a failure that concerns their whole request.
     fn at_all(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
         let mut inner = statements.iter().filter(|it| !it.is_begin_or_end());
         let first = inner.clone().next().unwrap_or(&statements[0]).line;

@@ -1,25 +1,27 @@
-//! The mode `column`. The widths depend on all rows, so it keeps a result until that ends.
+//! The output mode `column` of `sqlite3`, which prints rows as an aligned table. The column widths
+//! depend on all rows, so the whole result is buffered until it ends.
 
 use std::io::{self, Write};
 
 /// A tab advances to a multiple of this many characters.
 const TAB_WIDTH: usize = 8;
 
-/// Where `sqlite3` wraps a value if nothing else is set.
+/// The width at which `sqlite3` wraps a value if no other width is set.
 const WIDTH_MAX: usize = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct AlignedTable {
-    /// From `.width`. A negative one aligns to the right, and 0 fits the values.
+    /// The widths from `.width`. A negative width aligns the column to the right, and 0 sizes it to
+    /// its values.
     pub(super) widths: Vec<i32>,
-    /// Where columns without a width wrap. 0 is nowhere.
+    /// The width at which columns without their own width wrap. 0 disables wrapping.
     pub(super) wrap: i32,
-    /// The values so far, row by row. A NUL ends each.
+    /// The buffered values, row by row, each terminated by a NUL byte.
     pub(super) cells: Vec<u8>,
 }
 
 impl AlignedTable {
-    /// Writes the values and forgets them.
+    /// Writes the buffered values as a table, and clears the buffer.
     pub(super) fn finish(
         &mut self,
         out: &mut dyn Write,
@@ -64,7 +66,7 @@ impl AlignedTable {
         self.widths.get(column).copied().unwrap_or(0)
     }
 
-    /// Takes the next line of each value and writes them side by side.
+    /// Removes the next line from each value in `row`, and writes those lines side by side.
     fn write_line(
         &self,
         out: &mut dyn Write,
@@ -82,7 +84,8 @@ impl AlignedTable {
         Ok(())
     }
 
-    /// Returns a line and its characters. Every control character but the tab ends one.
+    /// Removes the next line from `rest`, and returns it with its length in characters. A line ends
+    /// at the column's width, or at any control character except a tab.
     fn take_line(&self, column: usize, rest: &mut &[u8]) -> (Vec<u8>, usize) {
         let limit = [self.width(column), self.wrap].into_iter().find(|width| *width != 0);
         let limit = limit.map_or(WIDTH_MAX, size);

@@ -1,7 +1,8 @@
-//! `.parameter`: values for the variables of later statements.
+//! The dot-command `.parameter`, which sets values for the parameters of later statements in a
+//! script.
 //!
-//! `sqlite3` keeps them in a temporary table. Here that would make every query a write, so the
-//! client keeps them.
+//! `sqlite3` keeps the values in a temporary table. Here that would turn every query into a write,
+//! so the client keeps them and sends them with each statement.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ pub(in crate::client::sql) struct ScriptParameters(Vec<ScriptParameter>);
 
 struct ScriptParameter {
     name: String,
-    /// The value in Hrana's JSON, and in SQL.
+    /// The value in the JSON of Hrana (the protocol used for sessions). `literal` is the same value
+    /// as SQL.
     json: String,
     literal: String,
 }
@@ -44,7 +46,7 @@ impl ScriptParameters {
             ["clear"] => self.0.clear(),
             ["unset", name] => self.0.retain(|it| it.name != name),
             ["set", name, value] => match self.set(context, name, value) {
-                // What is no expression is a text.
+                // A value that is not a valid expression is treated as text.
                 Err(failure) if failure.status == Status::Refused => {
                     self.set(context, name, &literal_of(value))?;
                 }
@@ -62,6 +64,7 @@ impl ScriptParameters {
         Ok(())
     }
 
+    /// Evaluates the SQL expression `value` on the server, and stores the result under `name`.
     fn set(
         &mut self,
         context: &mut DotContext<'_>,
@@ -102,8 +105,9 @@ impl ScriptParameters {
         self.0.is_empty()
     }
 
-    /// The values for the variables of `sql`, numbered as SQLite does (SQLite: lang_expr.html). One
-    /// that is not set is NULL.
+    /// Returns the values for the parameters of `sql` as comma-separated JSON, numbered as SQLite
+    /// does (SQLite: lang_expr.html). A parameter that is not set is NULL. Returns `None` if `sql`
+    /// has no parameters.
     pub(in crate::client::sql) fn arguments(&self, sql: &str) -> Option<String> {
         let bytes = sql.as_bytes();
         memchr::memchr3(b':', b'@', b'$', bytes).or_else(|| memchr::memchr(b'?', bytes))?;

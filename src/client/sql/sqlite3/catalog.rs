@@ -1,6 +1,7 @@
-//! `.tables`, `.indexes` and `.schema`.
+//! The dot-commands `.tables`, `.indexes` and `.schema`, with the output of `sqlite3`.
 //!
-//! Unlike in `sqlite3`, `.schema PATTERN` has no comments for built-in tables such as `json_each`.
+//! Unlike in `sqlite3`, `.schema PATTERN` prints no comments for built-in tables such as
+//! `json_each`.
 
 use super::context::DotContext;
 use super::values::{sql_name, with_columns};
@@ -9,10 +10,11 @@ use crate::client::failure::{Failure, Status};
 use crate::db::dump::literal::literal_of;
 use crate::db::dump::terminator;
 
-/// `sqlite3` fills lines of this length with names.
+/// The line length up to which `sqlite3` lists names side by side.
 const LINE_BYTES: usize = 80;
 
-/// The schema table has no entry of its own, so `.schema` makes one up for these names.
+/// The names of the schema table. That table has no row that describes itself, so `.schema` prints
+/// a made-up definition for these names.
 const SCHEMA_TABLES: &str =
     "VALUES('sqlite_master'),('sqlite_schema'),('sqlite_temp_master'),('sqlite_temp_schema')";
 const SCHEMA_COLUMNS: &str =
@@ -35,7 +37,8 @@ pub(in crate::client::sql) fn indexes(
     list(context, "type = 'index' AND tbl_name", words)
 }
 
-/// Prints names down the columns. `filter` ends with what the pattern must match.
+/// Prints the names of the matching objects in columns, from top to bottom. `filter` is an SQL
+/// condition that ends with the column that the pattern must match.
 fn list(context: &mut DotContext<'_>, filter: &str, words: &[String]) -> Result<(), Failure> {
     let (all, pattern) = (objects(context), literal_of(words.first().map_or("%", String::as_str)));
     let names = context.texts(&format!(
@@ -52,7 +55,8 @@ fn list(context: &mut DotContext<'_>, filter: &str, words: &[String]) -> Result<
     Ok(())
 }
 
-/// A subquery for all objects. Only a session has temporary ones.
+/// Returns a subquery that lists all schema objects. Temporary objects are included only if the
+/// query runs in the session, because they exist only there.
 fn objects(context: &DotContext<'_>) -> String {
     let temporary = " UNION ALL SELECT 'temp', rowid, * FROM sqlite_temp_schema";
     let more = if context.reads_in_session() { temporary } else { "" };
@@ -93,7 +97,8 @@ pub(in crate::client::sql) fn schema(
     Ok(())
 }
 
-/// Marks a temporary object, and lists the columns of a view or a virtual table in a comment.
+/// Adds `temp.` to the name of a temporary object, and lists the columns of a view or a virtual
+/// table in a comment.
 fn annotated(
     context: &mut DotContext<'_>,
     db: &str,
@@ -111,7 +116,7 @@ fn annotated(
         Ok(columns) => {
             Ok(format!("{marked}\n/* {prefix}{} */", with_columns(&sql_name(name), &columns)))
         }
-        // The view's table or the table's module is missing.
+        // The view's table or the virtual table's module is missing, so omit the comment.
         Err(failure)
             if failure.status == Status::Refused && !context.sender.stream.has_lost_transaction =>
         {
@@ -121,7 +126,7 @@ fn annotated(
     }
 }
 
-/// The columns that an INSERT fills. There are none if the table does not exist.
+/// Returns the columns that an INSERT fills. The list is empty if the table does not exist.
 pub(super) fn columns(
     context: &mut DotContext<'_>,
     table: &str,
@@ -131,7 +136,8 @@ pub(super) fn columns(
     context.texts(&format!("SELECT name FROM pragma_table_info({}{db})", literal_of(table)))
 }
 
-/// The SQL of an object as a line. A quoted table may be one that a virtual table has created.
+/// Returns an object's SQL, terminated and followed by a newline. A table with a quoted name gets
+/// `IF NOT EXISTS`, because a virtual table may have created it already.
 pub(super) fn definition(sql: &str) -> String {
     let end = terminator(sql);
     match sql.strip_prefix("CREATE TABLE ").filter(|rest| rest.starts_with(['"', '\''])) {

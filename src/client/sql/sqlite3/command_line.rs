@@ -1,4 +1,5 @@
-//! Reads the command line of `sqlite3`. Options have one dash or two, and may stand anywhere.
+//! Parses the arguments of `quorlite sqlite3`, which follow the syntax of SQLite's shell. Options
+//! have one dash or two, and may appear anywhere.
 
 use super::guessed_names::InputUse;
 use super::modes::OutputMode;
@@ -8,19 +9,19 @@ use crate::client::failure::Failure;
 
 const WITH_VALUE: [&str; 5] = ["cmd", "init", "newline", "nullvalue", "separator"];
 
-/// How a dot-command names standard input.
+/// The file names with which a dot-command can refer to standard input.
 const INPUT_NAMES: [&str; 4] = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0", "|cat"];
 
 const VERSION: &str = "SELECT sqlite_version() || ' ' || sqlite_source_id()";
 
 #[derive(Default)]
 pub(in crate::client::sql) struct CommandLine<'w> {
-    /// The path of the database. `-version` has none.
+    /// The path of the database. `None` with `-version`.
     pub(super) file: Option<String>,
     pub(in crate::client::sql) bails: bool,
     pub(in crate::client::sql) is_read_only: bool,
     pub(in crate::client::sql) init: Option<&'w str>,
-    /// `-cmd` and the options of the output, which act in their order.
+    /// `-cmd` and the output options, each with its value. They take effect in this order.
     pub(in crate::client::sql) options: Vec<(&'w str, Option<&'w str>)>,
     /// SQL and dot-commands, which replace standard input.
     pub(in crate::client::sql) arguments: Vec<&'w str>,
@@ -40,7 +41,7 @@ impl<'w> CommandLine<'w> {
             match name {
                 _ if word == "--" => line.arguments.extend(&mut words),
                 "bail" => line.bails = true,
-                // There never is a prompt.
+                // Nothing to do, because this command never shows a prompt.
                 "batch" => {}
                 "init" => line.init = value,
                 "readonly" => line.is_read_only = true,
@@ -56,7 +57,9 @@ impl<'w> CommandLine<'w> {
         Ok(line)
     }
 
-    /// The name is a placeholder, except for what it says of access (SQLite: uri.html).
+    /// Records the database name, which only stands in for the cluster. If it is a URI that
+    /// requests read-only access, that is honoured (SQLite: uri.html). In-memory databases are
+    /// refused.
     fn read_file_name(&mut self, file: &str) -> Result<(), Failure> {
         let (path, query) = placeholder::path_and_query(file);
         let has = |pair: &str| query.split('&').any(|it| it == pair);
@@ -71,6 +74,7 @@ impl<'w> CommandLine<'w> {
         Ok(())
     }
 
+    /// Returns when this invocation reads standard input, judging by its commands.
     pub(super) fn input_use(&self) -> InputUse {
         let commands = self.options.iter().filter(|it| it.0 == "cmd").filter_map(|it| it.1);
         let mut work = self.init.into_iter().chain(commands).chain(self.arguments.iter().copied());

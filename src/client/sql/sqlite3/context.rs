@@ -1,4 +1,5 @@
-//! What a dot-command can use: the script's session, its output and its format.
+//! `DotContext`, through which a dot-command runs SQL in the script's session and writes to the
+//! script's output. The script runner builds one for each command.
 
 use std::io::Write;
 
@@ -16,18 +17,20 @@ use crate::client::session::Session;
 
 const NOT_UTF8: &str = "the schema has text that is not UTF-8: use .backup, or query sqlite_schema";
 
+/// The parts of the script runner that a dot-command may use.
 pub(in crate::client::sql) struct DotContext<'c> {
     pub(in crate::client::sql) session: &'c mut Session,
     pub(in crate::client::sql) sender: &'c mut StatementSender,
     pub(in crate::client::sql) mode: &'c mut OutputMode,
     pub(in crate::client::sql) redirect: &'c mut Redirect,
-    /// Whether the script goes on after an error.
+    /// Whether the script continues after an error. A command clears this to stop the script.
     pub(in crate::client::sql) keeps_going: &'c mut bool,
-    /// Whether it runs in a transaction of `script`, which any error fails.
+    /// Whether the command runs inside a transaction of `script`, which any error rolls back.
     pub(in crate::client::sql) is_all_or_nothing: bool,
 }
 
-/// Takes the output, and a result or a part of one.
+/// A callback that receives the script's output stream and a result, or one part of a streamed
+/// result.
 type RowsReader<'r> = dyn FnMut(&mut dyn Write, &Rows<'_>) -> Result<(), Failure> + 'r;
 
 impl DotContext<'_> {
@@ -53,7 +56,7 @@ impl DotContext<'_> {
         self.show(replies, each)
     }
 
-    /// Runs queries on one state of the database.
+    /// Runs all `queries` on the same snapshot of the database.
     pub(super) fn query_together(
         &mut self,
         queries: &[String],
@@ -77,7 +80,7 @@ impl DotContext<'_> {
         !self.sender.stream.can_run_outside(&InputStatement::new("SELECT 1".to_owned(), 1))
     }
 
-    /// The values of a short result, row by row.
+    /// Runs a query with a small result, and returns all its values as text, row by row.
     pub(super) fn texts(&mut self, sql: &str) -> Result<Vec<String>, Failure> {
         let mut texts = Vec::new();
         self.query(sql, &mut |_, rows| {
@@ -105,8 +108,8 @@ impl DotContext<'_> {
         self.query(sql, &mut |_, _| Ok(()))
     }
 
-    /// Sends the first statements, and returns their replies and their number. If the session or
-    /// its transaction is lost, the script ends.
+    /// Sends one request with a prefix of `statements`, and returns the replies and the number of
+    /// statements sent. If the session or its transaction is lost, makes the script stop.
     pub(super) fn send(
         &mut self,
         statements: &[InputStatement],

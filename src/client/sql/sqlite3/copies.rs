@@ -1,4 +1,7 @@
-//! `.backup`, `VACUUM INTO` and `.restore` copy the whole database to and from a SQLite file.
+//! `.backup`, `VACUUM INTO` and `.restore`, which copy the whole database to or from a SQLite file.
+//!
+//! A script that was written for `sqlite3` expects that file on its own host. The client therefore
+//! implements these commands by downloading a backup or uploading the file.
 
 use std::path::Path;
 
@@ -41,7 +44,8 @@ pub(in crate::client::sql) fn is_vacuum_into(statement: &InputStatement) -> bool
     statement.class == StatementClass::Vacuum && tokens(&statement.sql).any(|it| it.is_word("INTO"))
 }
 
-/// Its refusals have SQLite's words, which a script may look for.
+/// Runs `VACUUM INTO` by writing a backup on this host. The error messages use SQLite's wording,
+/// because a script may search for it.
 pub(in crate::client::sql) fn vacuum_into(
     context: &mut DotContext<'_>,
     statement: &InputStatement,
@@ -69,7 +73,8 @@ pub(in crate::client::sql) fn vacuum_into(
     copied
 }
 
-/// The name is an expression, which often has the date in it.
+/// Evaluates the file name after INTO on the server. The name is an SQL expression, which often
+/// includes the date.
 fn name_after_into(
     context: &mut DotContext<'_>,
     statement: &InputStatement,
@@ -107,6 +112,7 @@ pub(in crate::client::sql) fn restore(
     body.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
 }
 
+/// Returns the file argument of `.backup` or `.restore`. Fails if a transaction is open.
 fn file<'w>(context: &DotContext<'_>, words: &'w [String]) -> Result<&'w Path, Failure> {
     check_no_options(words)?;
     match words {

@@ -1,7 +1,8 @@
-//! `.dump` in the words of `sqlite3`. The server's dump has another order and other literals.
+//! The dot-command `.dump`, with the same output as `sqlite3`. The server's own dump cannot be
+//! used, because it has a different order and different literals.
 //!
-//! One transaction reads all tables. It first checks that the schema is still the one that was
-//! planned with.
+//! The command first reads the schema and plans one query for each table. It then runs all queries
+//! in one transaction, whose first query checks that the schema has not changed since the planning.
 
 use super::catalog::{columns, definition};
 use super::context::DotContext;
@@ -21,11 +22,12 @@ const SCHEMA_VERSION: &str = "SELECT * FROM pragma_schema_version";
 #[derive(Default)]
 struct DumpOutline {
     queries: Vec<String>,
-    /// For each query but the first: the text before its rows, and its table.
+    /// For each query except the first, which checks the schema version: the text to print before
+    /// its rows, and its table's name as SQL.
     sections: Vec<(String, String)>,
     /// The names of those tables, without quotes.
     tables: Vec<String>,
-    /// The text after the last rows so far.
+    /// The text that has accumulated since the last section.
     rest: String,
     writes_schema: bool,
 }
@@ -94,7 +96,8 @@ pub(in crate::client::sql) fn dump(
     Ok(())
 }
 
-/// Lists what the patterns name, tables first. A virtual table brings its shadow tables.
+/// Returns a query for the objects that match the patterns, tables first. If a virtual table
+/// matches, its shadow tables are included.
 fn objects_query(patterns: &[String]) -> String {
     let mut filter = u8::from(patterns.is_empty()).to_string();
     for pattern in patterns {
@@ -116,7 +119,8 @@ impl DumpOutline {
             None => self.rest += &definition(sql),
             Some("sequence") => self.rest += "DELETE FROM sqlite_sequence;\n",
             Some("stat1") => self.rest += "ANALYZE sqlite_schema;\n",
-            // A usual `sqlite3` has no `sqlite_stat4`, and could not load its rows.
+            // Other internal tables are skipped. A typical build of `sqlite3` has no
+            // `sqlite_stat4`, and could not load its rows.
             Some(_) => return,
         }
         let columns: Vec<String> = columns.iter().map(|column| quote_name(column)).collect();

@@ -1,8 +1,10 @@
-//! `.import`: every field is a text, and a row that fails is reported and left out.
+//! The dot-command `.import`, which follows the rules of `sqlite3` and not those of
+//! `quorlite import`: every field is inserted as text, and a row that fails is reported and
+//! skipped.
 //!
-//! As in `sqlite3`, the command fails only if that is the last row. In a transaction of `script`,
-//! any row that fails rolls the transaction back. Unlike `sqlite3`, the mode `ascii` keeps a row
-//! whose first field is empty.
+//! As in `sqlite3`, the command itself fails only if the last row fails. In a transaction of
+//! `script`, any row that fails rolls the transaction back. Unlike in `sqlite3`, the mode `ascii`
+//! keeps a row whose first field is empty.
 
 use std::io::{self, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -18,7 +20,8 @@ use crate::client::sender::{ErrorRule, InputStatement};
 use crate::db::dump::literal::{self, quote_name};
 use crate::os::fs::File;
 
-/// The SQL of one request. The server holds it and a result for each row in memory.
+/// The approximate size of the SQL in one request. The server holds that SQL and a result for each
+/// row in memory.
 const REQUEST_BYTES: usize = 64 << 10;
 
 /// `sqlite3` puts this many columns on a line of a table that it creates.
@@ -28,8 +31,9 @@ struct DotImport<'w> {
     reader: LenientReader<'w>,
     file: &'w str,
     skips_empty_lines: bool,
-    /// The table, as SQL.
+    /// The table's name, quoted for SQL.
     target: String,
+    /// The number of columns. 0 until the table exists.
     width: usize,
 }
 
@@ -63,7 +67,8 @@ pub(in crate::client::sql) fn import(
     ran
 }
 
-/// The separators, and whether fields may be quoted. Without an option, the output mode decides.
+/// Returns the field and record separators, and whether fields may be quoted. Without `--csv` or
+/// `--ascii`, the current output mode decides.
 fn dialect(mode: &mut OutputMode, words: &mut Vec<String>) -> Result<([u8; 2], bool), Failure> {
     if take_flag(words, "csv") {
         return Ok((*b",\n", true));
@@ -72,7 +77,7 @@ fn dialect(mode: &mut OutputMode, words: &mut Vec<String>) -> Result<([u8; 2], b
         return Ok((*b"\x1f\x1e", false));
     }
     let [between, after] = &mut mode.separators;
-    // As in `sqlite3`, later output has this line end too.
+    // As in `sqlite3`, CRLF is changed to LF, and that also affects later output.
     if mode.kind == ModeKind::Csv && between.len() == 1 && after == b"\r\n" {
         after.remove(0);
     }
@@ -105,7 +110,7 @@ impl DotImport<'_> {
                 *context.keeps_going = false;
             }
         }
-        // `sqlite3` takes its status from the last row alone.
+        // `sqlite3` derives its status from the last row alone.
         let text = format!("the last row of {} was not stored", self.file);
         if stored? { Ok(()) } else { Err(Failure::refused(text)) }
     }
@@ -142,7 +147,7 @@ impl DotImport<'_> {
         Ok(sql + ")")
     }
 
-    /// Inserts the rows in a transaction. Returns whether the last one was stored.
+    /// Inserts the rows in a transaction. Returns whether the last row was stored.
     fn insert_all(&mut self, context: &mut DotContext<'_>) -> Result<bool, Failure> {
         let mut has_last = true;
         let is_all_or_nothing = context.is_all_or_nothing;
@@ -185,7 +190,8 @@ impl DotImport<'_> {
         }
     }
 
-    /// The statements of one request.
+    /// Reads the rows for one request, and returns their INSERTs. The list is empty at the end of
+    /// the input.
     fn next_inserts(&mut self) -> Result<Vec<InputStatement>, Failure> {
         let (mut inserts, mut bytes) = (Vec::new(), 0);
         while bytes < REQUEST_BYTES {
@@ -218,7 +224,8 @@ impl DotImport<'_> {
     }
 }
 
-/// Adds its position to each repeated name, with as many zeros as make all names differ.
+/// Makes column names unique by appending its position to each repeated name, with as many leading
+/// zeros as are needed for all names to differ.
 fn distinct(names: &[String]) -> Vec<String> {
     let repeats = |all: &[String], name: &str| {
         all.iter().filter(|it| it.eq_ignore_ascii_case(name)).nth(1).is_some()

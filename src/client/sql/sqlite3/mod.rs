@@ -1,27 +1,29 @@
-//! What `script` and `sqlite3` take over from SQLite's own shell. `script` runs these parts.
+//! Emulates the dot-commands and output modes of SQLite's shell, `sqlite3`, so that existing
+//! scripts can run against the cluster. The runner in `script` calls these modules, for both
+//! `quorlite script` and `quorlite sqlite3`.
 //!
-//! A failure of usage means that SQLite's shell could do it and we cannot. It ends the script,
-//! because the next lines may rely on it.
+//! Here, a usage failure (`Failure::usage`) means that SQLite's shell supports something that
+//! Quorlite does not. Such a failure ends the script, because the following lines may rely on it.
 //!
-//! | file           | purpose                                         |
-//! |----------------|-------------------------------------------------|
-//! | `command_line` | the options of `sqlite3`                        |
-//! | `placeholder`  | which file names mean the cluster               |
-//! | `guessed_names` | the same without a placeholder; compatibility  |
-//! | `words`        | the arguments of a dot-command                  |
-//! | `context`      | what a dot-command can use                      |
-//! | `redirect`     | `.output` and `.once`                           |
-//! | `bindings`     | `.parameter`                                    |
-//! | `tuning`       | answers the pragmas that only tune a local file |
-//! | `copies`       | `.backup`, `VACUUM INTO` and `.restore`         |
-//! | `modes`        | the formats of rows                             |
-//! | `aligned`      | the mode `column`                               |
-//! | `values`       | one value as text, CSV, JSON or SQL             |
-//! | `reals`        | the digits of a real                            |
-//! | `catalog`      | `.tables`, `.indexes` and `.schema`             |
-//! | `dump`         | `.dump`                                         |
-//! | `import`       | `.import`                                       |
-//! | `records`      | reads the file of `.import`                     |
+//! | file            | purpose                                                       |
+//! |-----------------|---------------------------------------------------------------|
+//! | `command_line`  | parses the options of `sqlite3`                               |
+//! | `placeholder`   | decides which file names mean the cluster                     |
+//! | `guessed_names` | guesses that, for compatibility, if no placeholder is set     |
+//! | `words`         | parses the arguments of a dot-command                         |
+//! | `context`       | a dot-command's access to the session and the output          |
+//! | `redirect`      | `.output` and `.once`                                         |
+//! | `bindings`      | `.parameter`                                                  |
+//! | `tuning`        | answers the pragmas that only tune a local file               |
+//! | `copies`        | `.backup`, `VACUUM INTO` and `.restore`                       |
+//! | `modes`         | the output modes                                              |
+//! | `aligned`       | the output mode `column`                                      |
+//! | `values`        | formats one value as text, CSV, JSON or SQL                   |
+//! | `reals`         | formats floating-point numbers                                |
+//! | `catalog`       | `.tables`, `.indexes` and `.schema`                           |
+//! | `dump`          | `.dump`                                                       |
+//! | `import`        | `.import`                                                     |
+//! | `records`       | parses the input of `.import`                                 |
 
 mod aligned;
 pub(super) mod bindings;

@@ -1,4 +1,8 @@
-//! The output modes of `sqlite3`, and the options and dot-commands that set them.
+//! The output modes of `sqlite3` (`list`, `csv`, `json` and so on), and the options and
+//! dot-commands that configure them.
+//!
+//! Existing scripts parse this output, so it reproduces the behaviour of SQLite's shell, including
+//! its quirks.
 
 use std::io::{self, Write};
 
@@ -11,17 +15,17 @@ use super::words::{boolean, expected, integer, unsupported};
 use crate::client::failure::Failure;
 use crate::client::results::Rows;
 
-/// `sqlite3` cuts separators and the null value to this length.
+/// `sqlite3` truncates separators and the text for NULL to this length.
 const SETTING_BYTES_MAX: usize = 19;
 
-/// Where `.mode column` wraps values. The option `-column` does not wrap.
+/// The width at which `.mode column` wraps values. The option `-column` does not wrap.
 const DEFAULT_WRAP: i32 = 60;
 
 /// The mode `line` pads names to at least this length.
 const NAME_BYTES_MIN: usize = 5;
 
-/// Each mode, with the separators of columns and rows that `.mode` sets. An empty one stays as it
-/// was. An abbreviation means the first mode that fits.
+/// Each mode, with the column and row separators that `.mode` sets for it. An empty separator
+/// leaves the current one unchanged. An abbreviation selects the first mode that matches.
 const MODES: [(&str, ModeKind, [&str; 2]); 9] = [
     ("line", ModeKind::Line, ["", "\n"]),
     ("column", ModeKind::Column, ["", "\n"]),
@@ -46,14 +50,15 @@ pub(super) enum ModeKind {
     Quote,
 }
 
+/// The current output mode and its settings.
 pub(in crate::client::sql) struct OutputMode {
     pub(super) kind: ModeKind,
-    /// Between columns, and after rows.
+    /// The column separator and the row separator.
     pub(super) separators: [Vec<u8>; 2],
     null: Vec<u8>,
-    /// `None` until something has decided.
+    /// Whether to print headers. `None` until an option or a dot-command has set it.
     headers: Option<bool>,
-    /// The table of the mode `insert`, as SQL.
+    /// The table name for the mode `insert`, quoted for SQL if necessary.
     table: String,
     aligned: AlignedTable,
     /// Whether a row of the current result was written.
@@ -75,14 +80,15 @@ impl Default for OutputMode {
 }
 
 impl OutputMode {
-    /// Takes an option of the command line, without its dash. False if it is not about output.
+    /// Applies a command-line option, given without its dash. Returns false if it is not an output
+    /// option.
     pub(in crate::client::sql) fn set_option(&mut self, name: &str, value: Option<&str>) -> bool {
         match (name, value) {
             ("separator", Some(text)) => self.separators[0] = setting(text),
             ("newline", Some(text)) => self.separators[1] = setting(text),
             ("nullvalue", Some(text)) => self.null = setting(text),
             ("header" | "noheader", _) => self.headers = Some(name == "header"),
-            // These set other separators than `.mode` does.
+            // These two options set different separators from the corresponding `.mode` commands.
             ("csv", _) => self.set(ModeKind::Csv, [",", ""]),
             ("tabs", _) => self.set(ModeKind::List, ["\t", "\n"]),
             _ => match MODES.iter().find(|mode| mode.0 == name) {
@@ -222,14 +228,14 @@ pub(in crate::client::sql) fn mode(
         }
     }
     let (name, table) = match plain[..] {
-        // As in `sqlite3`, this also sets the mode anew.
+        // As in `sqlite3`, printing the mode also sets it again, with its default settings.
         [] => (print_mode(context)?, "table"),
         [name] => (name, "table"),
         [name, table] => (name, table),
         _ => return Err(expected(".mode MODE or .mode insert TABLE")),
     };
     let prefix = if matches!(name, "lines" | "columns") { &name[..name.len() - 1] } else { name };
-    // `t` stands for `tcl`.
+    // In `sqlite3`, `t` abbreviates the unsupported mode `tcl`, and not `tabs`.
     let found = MODES.iter().find(|mode| mode.0.starts_with(prefix) && name != "t");
     let &(_, kind, separators) = found.ok_or_else(|| unsupported(&format!(".mode {name}")))?;
     context.mode.set(kind, separators);

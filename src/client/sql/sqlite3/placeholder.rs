@@ -1,9 +1,12 @@
-//! Decides whether the file on the command line of `sqlite3` means the cluster.
+//! Decides whether the database file on the command line of `quorlite sqlite3` means the cluster.
 //!
-//! The placeholders do: files that the user names for that purpose. A placeholder must be no
-//! database, so that the real `sqlite3` fails if it attaches it, and so that `rm` or a `cp` onto it
-//! is noticed. The real `sqlite3` gets all other files. Without placeholders, `guessed_names`
+//! A *placeholder* is a text file that the user has configured to stand for the cluster, typically
+//! at the path of the old database. A call with a placeholder runs on the cluster, and a call with
+//! any other file is passed to the real `sqlite3`. If no placeholder is configured, `guessed_names`
 //! decides.
+//!
+//! A placeholder must exist and must not be a database, so that the real `sqlite3` fails if a
+//! script attaches it, and so that an `rm` or a `cp` onto it is noticed.
 
 use std::borrow::Cow;
 use std::env;
@@ -27,12 +30,12 @@ const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
 
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 
-/// SQLite takes a shorter file for an empty database.
+/// The minimum size of a placeholder, because SQLite treats a shorter file as an empty database.
 const BYTES_MIN: usize = 2;
 
 struct Placeholders {
     paths: Vec<PathBuf>,
-    /// The variable or the file that names them.
+    /// The environment variable or settings file that lists the paths, for messages.
     source: String,
 }
 
@@ -47,7 +50,9 @@ impl Placeholders {
         }))
     }
 
-    /// `list` has colons between its paths, like `PATH`. The name of one file may contain a colon.
+    /// Parses `list`, whose paths are separated by colons as in `PATH`, and are relative to
+    /// `directory`. If the whole list is the name of an existing file, it is a single path that may
+    /// contain colons.
     fn from_list(list: &Path, directory: &Path, source: String) -> Self {
         let whole = directory.join(list);
         let parts = env::split_paths(list).filter(|path| !path.as_os_str().is_empty());
@@ -72,7 +77,8 @@ pub(super) fn path_and_query(file: &str) -> (Cow<'_, str>, &str) {
     (percent_decode_str(path).decode_utf8_lossy(), query)
 }
 
-/// Fails if the call is not for the cluster. Returns the name if no placeholder confirms it.
+/// Fails if the call is not meant for the cluster. Returns a `GuessedName` if no placeholder is
+/// configured to confirm that it is.
 pub(in crate::client::sql) fn check_means_cluster(
     line: &CommandLine<'_>,
     words: &[String],
@@ -88,11 +94,13 @@ pub(in crate::client::sql) fn check_means_cluster(
     }
 }
 
-/// Returns only if the call is for the cluster, or if it fails.
+/// Replaces this process with the real `sqlite3` if placeholders are configured and no argument is
+/// one of them. Returns only if the call is for the cluster, or on failure.
 pub(in crate::client::sql) fn pass_on_other_file(words: &[String]) -> Result<(), Failure> {
     let Some(placeholders) = Placeholders::read()? else { return Ok(()) };
     placeholders.paths.iter().try_for_each(|path| check(path, &placeholders.source))?;
-    // Any word counts, because only the real program knows which of its options take a value.
+    // Check every argument, because only the real `sqlite3` knows which of its options take a
+    // value.
     let is_ours = |word: &String| {
         matches!(word.as_str(), "-version" | "--version")
             || placeholders.contain(Path::new(&*path_and_query(word).0))
@@ -105,6 +113,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     one.is_some() && one == other
 }
 
+/// Fails unless `placeholder` is an absolute path to a file that SQLite cannot use as a database.
 fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
     let why = if placeholder.is_relative() {
         "is relative, and a script may change its folder: give the full path"
@@ -131,7 +140,8 @@ fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!("{source}: {} {why}", placeholder.display())))
 }
 
-/// A script, and a link to or a copy of this program, would lead back here.
+/// Whether `path` is a native executable other than this program. A wrapper script, or a link to or
+/// copy of this program, would call `quorlite sqlite3` again.
 fn is_real_sqlite3(path: &Path) -> bool {
     let own_bytes = fs::metadata("/proc/self/exe").map_or(0, |it| it.len());
     let is_ours = |it: &Path| it.ends_with("quorlite") || it.ends_with("quorlited");
@@ -140,6 +150,7 @@ fn is_real_sqlite3(path: &Path) -> bool {
         && inspect::starts_with(path, ELF_MAGIC)
 }
 
+/// Replaces this process with the real `sqlite3` from `PATH`. Returns only on failure.
 fn become_sqlite3(words: &[String], Placeholders { paths, source }: &Placeholders) -> Failure {
     let folders = env::var_os("PATH").unwrap_or_default();
     let mut programs = env::split_paths(&folders).map(|it| Path::new(".").join(it).join("sqlite3"));

@@ -1,7 +1,9 @@
-//! Prints reals with the digits of `sqlite3` 3.40 on x86-64.
+//! Formats floating-point numbers with exactly the digits that `sqlite3` 3.40 prints on x86-64, for
+//! the emulated output modes.
 //!
-//! That program computes digits with 64-bit mantissas. Its last ones differ from the exact ones,
-//! and from those of the SQLite that is linked here. So this file rounds every step as it does.
+//! That program computes digits in extended precision, with 64-bit mantissas. Its last digits
+//! differ from the exact ones, and from those of the SQLite version that is linked here. This
+//! module therefore emulates that arithmetic with integers, and rounds every step in the same way.
 
 /// Significant digits of a real that is shown as text.
 pub(super) const SHORT_DIGITS: u8 = 15;
@@ -9,10 +11,12 @@ pub(super) const SHORT_DIGITS: u8 = 15;
 /// Significant digits of a real in SQL and JSON.
 pub(super) const LONG_DIGITS: u8 = 20;
 
-/// Half a unit of the last short digit. That of the last long digit is lost in the rounding.
+/// Half a unit of the last of `SHORT_DIGITS` digits, which is added to round the number. For
+/// `LONG_DIGITS` the corresponding value is too small to survive the rounding to 64 bits.
 const SHORT_HALF_UNIT: f64 = 5e-5 * 1e-10;
 
-/// Binary places of a number below 10. They hold that half unit exactly.
+/// The number of fractional bits in the fixed-point form of a number below 10. They are enough to
+/// represent `SHORT_HALF_UNIT` exactly.
 const PLACES: i32 = 120;
 
 /// The positive number `mantissa * 2^exponent`. The mantissa has exactly 64 bits.
@@ -81,7 +85,7 @@ pub(super) fn format(real: f64, count: u8) -> String {
     format!("{sign}{whole}.{:0<1}{suffix}", fraction.trim_end_matches('0'))
 }
 
-/// The digits of a positive real, and the power of ten of the first.
+/// Returns the first `count` digits of a positive number, and the power of ten of the first digit.
 fn digits(size: f64, count: u8) -> (String, i16) {
     let (mut value, mut scale, mut power) = (ExtendedReal::of(size), ExtendedReal::of(1.0), 0);
     for (factor, step) in [(1e100, 100), (1e10, 10), (10.0, 1)] {

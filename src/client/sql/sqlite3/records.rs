@@ -1,4 +1,6 @@
-//! Reads the records of `.import`. Unlike the CSV of `quorlite import`, no input is malformed.
+//! Parses the records of the dot-command `.import` as leniently as `sqlite3` does. Unlike the CSV
+//! parser of `quorlite import`, it rejects no input as malformed, and only warns about wrong
+//! quoting.
 
 use std::io::{self, BufRead};
 
@@ -10,7 +12,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 pub(super) struct LenientReader<'n> {
     source: io::Bytes<Box<dyn BufRead>>,
     name: &'n str,
-    /// Between fields, and after records.
+    /// The field separator and the record separator.
     separators: [u8; 2],
     /// Whether quotes, carriage returns and a byte order mark have a meaning.
     is_csv: bool,
@@ -42,14 +44,14 @@ impl<'n> LenientReader<'n> {
         }
     }
 
-    /// The fields of the next record, or none at the end.
+    /// Returns the fields of the next record. The list is empty at the end of the input.
     pub(super) fn record(&mut self) -> io::Result<Vec<Vec<u8>>> {
         let mut fields = Vec::new();
         (self.record_line, self.record_bytes, self.checked_bytes) = (self.line, 0, 0);
         while let Some(first) = self.byte()? {
             let mut field = Vec::new();
             let end = self.field(first, &mut field)?;
-            // The file has nothing but a byte order mark.
+            // A file that contains only a byte order mark has no record.
             let is_short = end.is_none() && self.record_bytes == BYTE_ORDER_MARK.len() + 1;
             if is_short && first == BYTE_ORDER_MARK[0] && field.is_empty() {
                 break;
@@ -67,7 +69,8 @@ impl<'n> LenientReader<'n> {
         terminal::warn(format!("{}:{line}: {text}", self.name));
     }
 
-    /// Reads a field, and returns the separator after it.
+    /// Reads a field that begins with the byte `first`. Returns the separator after it, or `None`
+    /// at the end of the input.
     fn field(&mut self, first: u8, field: &mut Vec<u8>) -> io::Result<Option<u8>> {
         let mut next = Some(first);
         while let Some(byte) = next.filter(|byte| !self.separators.contains(byte)) {
@@ -89,7 +92,8 @@ impl<'n> LenientReader<'n> {
 
     fn quoted_field(&mut self, field: &mut Vec<u8>) -> io::Result<Option<u8>> {
         let line = self.line;
-        // The place of the last quote that was not doubled.
+        // The offset in `field` of the last quote that was not doubled, which may be the closing
+        // quote.
         let mut quote = None;
         loop {
             let next = self.byte()?;

@@ -1,4 +1,5 @@
-//! Sends the output to a file or a command, for `.output` and `.once`.
+//! Redirects a script's output to a file or to a shell command, for the dot-commands `.output` and
+//! `.once`.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -10,10 +11,11 @@ use crate::os::fs::File;
 
 #[derive(Default)]
 pub(in crate::client::sql) struct Redirect {
-    /// `None` is standard output.
+    /// The current destination. `None` means standard output.
     sink: Option<BufWriter<Box<dyn Write>>>,
     child: Option<Child>,
-    /// After `.once`: whether its one command or line of SQL has begun.
+    /// `None` unless `.once` is active. Then it records whether the one command or line of SQL to
+    /// which `.once` applies has begun.
     pub(in crate::client::sql) is_used_up: Option<bool>,
 }
 
@@ -40,13 +42,15 @@ impl Redirect {
         Ok(())
     }
 
-    /// Returns to standard output, once a command has written all of its own.
+    /// Ends the redirection. If the output went to a command, waits for that command to exit, so
+    /// that its output comes first.
     pub(in crate::client::sql) fn close(&mut self) -> io::Result<()> {
         let Redirect { sink, child, .. } = std::mem::take(self);
         let flushed = sink.map_or(Ok(()), |mut sink| sink.flush());
         child.map_or(Ok(()), |mut child| child.wait().map(drop)).and(flushed)
     }
 
+    /// Returns the redirected output, or `standard` if there is no redirection.
     pub(in crate::client::sql) fn or<'o>(
         &'o mut self,
         standard: &'o mut dyn Write,

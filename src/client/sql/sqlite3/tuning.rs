@@ -1,10 +1,15 @@
-//! Answers the pragmas that only tune a local file, as SQLite would. The server never sees them.
+//! Emulates the pragmas that only tune a local database file, such as `journal_mode`, for
+//! `quorlite sqlite3`.
+//!
+//! Scripts often set these pragmas, but they must not affect the server. The client remembers each
+//! value that a script sets, and replaces the pragma with a SELECT that prints what SQLite would
+//! print.
 
 use crate::db::class::statement as tokens;
 use crate::db::pragmas::Pragma;
 
-/// Each pragma, whether setting it prints the value, and its words. Those of a pragma that prints
-/// nothing stand for their positions (SQLite: pragma.html).
+/// Each pragma's name, whether setting it prints the new value, and its keywords. For a pragma that
+/// prints nothing when set, a keyword stands for its index in the list (SQLite: pragma.html).
 const PRAGMAS: [(&str, bool, &str); 12] = [
     ("busy_timeout", true, ""),
     ("cache_size", false, ""),
@@ -25,7 +30,8 @@ const PRAGMAS: [(&str, bool, &str); 12] = [
 pub(in crate::client::sql) struct Tuning([Option<String>; PRAGMAS.len()]);
 
 impl Tuning {
-    /// Returns the SQL that stands in for such a pragma. It is empty if nothing is printed.
+    /// Returns the SQL to run in place of `sql`, which is empty if nothing should be printed.
+    /// Returns `None` if `sql` is not one of these pragmas.
     pub(in crate::client::sql) fn answer(&mut self, sql: &str) -> Option<String> {
         let pragma = Pragma::of(sql).filter(|pragma| pragma.is_exact)?;
         if pragma.name == "wal_checkpoint" {

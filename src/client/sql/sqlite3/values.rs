@@ -1,4 +1,5 @@
-//! Spells one value or name as `sqlite3` does: as text, CSV, JSON or SQL.
+//! Formats one value or name as `sqlite3` does: as text, CSV, JSON or SQL. The emulated output
+//! modes and `.dump` use this.
 
 use std::borrow::Cow;
 
@@ -9,7 +10,8 @@ use crate::client::output::CellValue;
 use crate::db::dump::literal::{self, quote_name};
 use crate::db::is_keyword;
 
-/// The whole reals that `sqlite3` writes with all their digits: those that fit 64 bits.
+/// The range in which `sqlite3` writes a whole-numbered real with all its digits, which is the
+/// range of a 64-bit integer.
 const WHOLE_REALS: std::ops::Range<f64> = i64::MIN as f64..-(i64::MIN as f64);
 
 /// A value with its storage class.
@@ -39,6 +41,8 @@ impl<'a> ShownValue<'a> {
         Self::Text(text.as_bytes().into())
     }
 
+    /// Returns the value as plain text, or `null` for NULL. Text and blobs end at their first NUL
+    /// byte.
     pub(super) fn text<'t>(&'t self, null: &'t [u8]) -> Cow<'t, [u8]> {
         match self {
             Self::Null => null.into(),
@@ -94,7 +98,7 @@ impl<'a> ShownValue<'a> {
             {
                 out.extend(format!("{real:.1}").as_bytes());
             }
-            // `sqlite3` drops the rest of such a text, and a copy must lose nothing.
+            // `sqlite3` would truncate this text at the NUL byte, but a dump must lose nothing.
             Self::Text(bytes) if bytes.contains(&0) => literal::push_text(out, bytes),
             Self::Text(bytes) => push_on_one_line(out, bytes),
             Self::Null | Self::Integer(_) | Self::Real(_) | Self::Blob(_) => self.push_quoted(out),
@@ -102,14 +106,14 @@ impl<'a> ShownValue<'a> {
     }
 }
 
-/// A name, in quotes unless it is a plain ASCII word.
+/// Returns `name` for use in SQL, quoted unless it is a plain ASCII word that is not a keyword.
 pub(super) fn sql_name(name: &str) -> String {
     let is_word = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_word && !is_keyword(name) { name.to_owned() } else { quote_name(name) }
 }
 
-/// `table(a,b)`
+/// Formats a table and its columns as `table(a,b)`.
 pub(super) fn with_columns(table: &str, columns: &[String]) -> String {
     let names: Vec<String> = columns.iter().map(|name| sql_name(name)).collect();
     format!("{table}({})", names.join(","))
@@ -123,7 +127,7 @@ fn has(text: &[u8], part: &[u8]) -> bool {
     part.is_empty() || text.windows(part.len()).any(|window| window == part)
 }
 
-/// Unlike `serde_json`, it passes on bytes that are not UTF-8.
+/// Appends a JSON string. Unlike `serde_json`, this passes through bytes that are not UTF-8.
 fn push_json_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     for &byte in bytes {
@@ -137,7 +141,8 @@ fn push_json_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// Appends a text with placeholders for its line ends, inside calls that put them back.
+/// Appends `text` as an SQL expression on a single line. Line endings become placeholders, which
+/// enclosing `replace()` calls restore, as in `replace('a\nb','\n',char(10))`.
 fn push_on_one_line(out: &mut Vec<u8>, text: &[u8]) {
     let (mut escaped, mut endings) = (Cow::Borrowed(text), String::new());
     for (byte, short, octal) in [(b'\r', "\\r", "\\015"), (b'\n', "\\n", "\\012")] {

@@ -1,9 +1,10 @@
-//! Splits a dot-command into words (SQLite: cli.html, "Rules for dot-commands").
+//! Splits a dot-command into words (SQLite: cli.html, "Rules for dot-commands"), parses its options
+//! and arguments, and builds the failures for wrong ones.
 
 use crate::client::failure::Failure;
 use crate::client::terminal;
 
-/// Splits a line. Backslashes are escapes except in single quotes.
+/// Splits a line into words. A backslash begins an escape, except inside single quotes.
 pub(in crate::client::sql) fn split(line: &str) -> Result<Vec<String>, Failure> {
     let (mut words, mut rest) = (Vec::new(), line.as_bytes().trim_ascii());
     while let Some(&first) = rest.first() {
@@ -25,7 +26,8 @@ pub(in crate::client::sql) fn split(line: &str) -> Result<Vec<String>, Failure> 
     Ok(words)
 }
 
-/// Takes what follows a backslash: one character, or up to three octal digits.
+/// Consumes what follows a backslash, which is one character or up to three octal digits, and
+/// returns the byte that it stands for.
 fn take_escape(rest: &mut &[u8]) -> u8 {
     let digits = rest.iter().take(3).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
     let (escape, after) = rest.split_at(digits.max(1));
@@ -38,7 +40,7 @@ fn take_escape(rest: &mut &[u8]) -> u8 {
     named.map_or(escape[0], |(_, byte)| byte)
 }
 
-/// Reads a switch. Like `sqlite3`, it warns of any other word and takes it as "off".
+/// Parses an on/off argument. Like `sqlite3`, warns about any other word and treats it as "off".
 pub(in crate::client::sql) fn boolean(word: &str) -> bool {
     match (word.to_ascii_lowercase().as_str(), word.parse::<u64>()) {
         (_, Ok(number)) => number != 0,
@@ -51,7 +53,7 @@ pub(in crate::client::sql) fn boolean(word: &str) -> bool {
     }
 }
 
-/// Reads the number that a word begins with. As in `sqlite3`, no number is 0.
+/// Parses the number at the start of `word`. As in `sqlite3`, returns 0 if there is none.
 pub(super) fn integer(word: &str) -> i32 {
     let rest = word.trim_start_matches(|it: char| matches!(it, '0'..='9' | '-' | '+'));
     word[..word.len() - rest.len()].parse().unwrap_or(0)
@@ -73,17 +75,19 @@ fn find_option(words: &[String], name: &str) -> Option<usize> {
     words.iter().position(|word| matches!(word.strip_suffix(name), Some("-" | "--")))
 }
 
-/// Refuses something that SQLite's shell may have.
+/// Returns the failure for a feature that SQLite's shell may support, but Quorlite does not. As a
+/// usage failure, it ends the script.
 pub(in crate::client::sql) fn unsupported(what: &str) -> Failure {
     Failure::usage(format!("{what} is not supported: see `quorlite help sqlite3`"))
 }
 
-/// Refuses arguments that SQLite's shell refuses too.
+/// Returns the failure for arguments that SQLite's shell also refuses. `pattern` shows the correct
+/// usage.
 pub(in crate::client::sql) fn expected(pattern: &str) -> Failure {
     Failure::refused(format!("wrong arguments: write {pattern}"))
 }
 
-/// Refuses the options of a command that has none here.
+/// Fails if `words` contains an option. Callers first remove the options that they support.
 pub(in crate::client::sql) fn check_no_options(words: &[String]) -> Result<(), Failure> {
     let option = words.iter().find(|word| word.starts_with('-'));
     option.map_or(Ok(()), |option| Err(unsupported(&format!("the option {option}"))))

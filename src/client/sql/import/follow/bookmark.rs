@@ -1,13 +1,20 @@
-//! The progress in a pipe: a bookmark holds the number of the last stored line.
+//! The progress record that lets `import --follow` store each line of a pipe exactly once.
 //!
-//! | guard | fails if |
-//! |---|---|
-//! | looks for the bookmark | it has expired, or a restore has removed it |
-//! | compares it with the last stored line | a restore or takeover has set it back: a warning |
-//! | moves it to the request's last line | it is at the first line or beyond: this is a repeat |
+//! The *bookmark* is a row in the cluster's table of idempotency keys. It has a random key, and its
+//! `answer` column holds the number of the last stored line. Each request begins with three
+//! *guards*, which are statements that abort the transaction when their check fails:
 //!
-//! A key for each request would not do. Twelve sensors would fill the table of keys, and a repeat
-//! whose key has expired would run again.
+//! | guard | action                                | fails if the bookmark                     |
+//! |-------|---------------------------------------|-------------------------------------------|
+//! | 0     | checks that the bookmark exists       | has expired, or was removed by a restore  |
+//! | 1     | compares it with the last stored line | was set back by a restore or a takeover   |
+//! | 2     | moves it to the request's last line   | has reached the request's first line      |
+//!
+//! A failure of guard 1 causes a warning, and a failure of guard 2 means that the request is a
+//! repeat whose rows are already stored.
+//!
+//! An idempotency key for each request would not work: a dozen sensors would fill the table of
+//! keys, and a repeated request whose key had expired would run again.
 
 use std::ops::RangeInclusive;
 
@@ -21,6 +28,7 @@ use crate::os;
 pub(super) struct PipeBookmark<'n> {
     /// The name of the input for messages.
     name: &'n str,
+    /// The key of the bookmark's row. `None` if the next request must create a new bookmark.
     key: Option<String>,
     /// The last line that was stored under this key, or 0.
     recorded: u64,

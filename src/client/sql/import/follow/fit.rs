@@ -1,22 +1,29 @@
-//! Tells a set-up in which no line fits from a device that greets before its first reading.
+//! Decides when `import --follow` should give up because no line fits the table.
+//!
+//! Wrong options make every line fail, and the user should learn that soon. But a device may also
+//! print a greeting, such as a boot log, before its first measurement. So some bad lines are
+//! tolerated at the start, and any number once a line has fitted.
 
 use std::time::{Duration, Instant};
 
-/// More lines than a device prints when it starts.
+/// Give up after this many bad lines, which is more than a device prints when it starts.
 const GREETING_LINES_MAX: u64 = 100;
 
-/// A slow sensor would take days for those. It is given up after this many lines and this time.
+/// A slow sensor would take days to reach `GREETING_LINES_MAX`, so also give up once both this many
+/// bad lines and this much time since the first of them have passed.
 const SLOW_GREETING_MAX: (u64, Duration) = (3, Duration::from_secs(60));
 
 #[derive(Default)]
 pub(super) struct FitWatch {
+    /// Whether any line has fitted the table.
     pub(super) has_fitted: bool,
     bad: u64,
     first_bad_at: Option<Instant>,
 }
 
 impl FitWatch {
-    /// Takes the count of bad lines so far. Silence decides nothing.
+    /// Whether to give up, given the number of bad lines so far. Returns true only when that number
+    /// has changed, because a silent input is no evidence.
     pub(super) fn is_hopeless(&mut self, bad: u64, now: Instant) -> bool {
         if self.has_fitted || std::mem::replace(&mut self.bad, bad) == bad {
             return false;

@@ -1,8 +1,9 @@
-//! The rows that wait to be sent, and the keys of JSON objects for which the table has no column.
+//! The rows that `import --follow` has yet to send, and the handling of JSON keys for which the
+//! table has no column.
 //!
-//! A log may gain a key at any time. Its rows are then stored without that value. Only the server
-//! decides that a column is missing, by refusing an INSERT. This also works for a user who cannot
-//! read the schema, and a column that is added later is filled without a restart.
+//! A JSON log may gain a key at any time. Its rows are then stored without that value. A column
+//! counts as missing only after the server has refused an INSERT because of it. This also works for
+//! a user who cannot read the schema, and a column that is added later is filled without a restart.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -15,7 +16,8 @@ use crate::client::session::Session;
 use crate::client::terminal;
 use crate::db::dump::literal;
 
-/// The number of different keys that are reported. A log may have a new key in every line.
+/// The maximum number of different keys to warn about, because a log may have a new key in every
+/// line.
 const REPORTED_KEYS_MAX: usize = 100;
 
 /// Rows that wait to be sent.
@@ -24,10 +26,12 @@ pub(super) struct LineRows {
     /// The name of the input for messages.
     pub(super) name: String,
     pub(super) inserts: Vec<LineInsert>,
+    /// The CREATE TABLE statement, with `--create`.
     pub(super) create: Option<String>,
     pub(super) is_csv: bool,
 }
 
+/// The INSERT statement for one line.
 pub(super) struct LineInsert {
     pub(super) line: u64,
     pub(super) sql: String,
@@ -35,6 +39,7 @@ pub(super) struct LineInsert {
     pub(super) values: Vec<(String, Range<usize>)>,
 }
 
+/// Tracks the JSON keys that have no column, and removes their values from INSERT statements.
 pub(super) struct MissingColumns<'t> {
     table: &'t FollowedTable<'t>,
     names: BTreeSet<String>,
@@ -46,7 +51,8 @@ impl<'t> MissingColumns<'t> {
         Self { table, names: BTreeSet::new(), reported: BTreeSet::new() }
     }
 
-    /// Keeps only the names that `inserts` use and that the table is known to lack still.
+    /// Forgets each missing column, unless `inserts` use it and the schema shows that it is still
+    /// missing.
     pub(super) fn refresh(&mut self, session: &mut Session, inserts: &[LineInsert]) {
         let values = || inserts.iter().flat_map(|insert| &insert.values);
         self.names.retain(|name| values().any(|(column, _)| column == name));
@@ -55,7 +61,8 @@ impl<'t> MissingColumns<'t> {
         }
         let table = literal::literal_of(self.table.import.table.as_str());
         let sql = format!("SELECT name FROM pragma_table_info({table})");
-        // If the columns cannot be read, the next INSERT finds out again.
+        // If the schema cannot be read, all names are forgotten, and the next INSERT detects them
+        // again.
         let columns = requests::query::<1>(session, &sql).unwrap_or_default();
         self.names.retain(|name| {
             !columns.is_empty() && !columns.iter().any(|[column]| column.eq_ignore_ascii_case(name))
@@ -72,8 +79,8 @@ impl<'t> MissingColumns<'t> {
         column.is_some_and(|column| self.names.insert(column.clone()))
     }
 
-    /// The INSERT without the missing columns. An object that has no other key is left unchanged,
-    /// so that it is refused instead of becoming an empty row.
+    /// Returns the INSERT without the missing columns. If all its columns are missing, the INSERT
+    /// is left unchanged, so that it is refused instead of becoming an empty row.
     pub(super) fn statement<'i>(&self, insert: &'i LineInsert) -> Cow<'i, str> {
         let LineInsert { sql, values, .. } = insert;
         let kept: Vec<_> = values.iter().filter(|(name, _)| !self.names.contains(name)).collect();
@@ -84,7 +91,8 @@ impl<'t> MissingColumns<'t> {
         let names: Vec<String> = kept.iter().map(|(name, _)| name).chain(stamp).cloned().collect();
         let head = insert_head(&self.table.import.table, &names);
         let literals: Vec<&str> = kept.iter().map(|(_, span)| &sql[span.clone()]).collect();
-        // The rest has the value of the stamp and the closing parenthesis.
+        // The rest of the statement is the value for `--stamp`, if any, and the closing
+        // parenthesis.
         let rest = &sql[values[values.len() - 1].1.end..];
         format!("{}{}{rest}", String::from_utf8_lossy(&head), literals.join(",")).into()
     }

@@ -1,20 +1,25 @@
-//! What the lines of a stream have shown about its format.
+//! The format that `import --follow` has detected from the lines of a stream so far.
+//!
+//! This is all the state that the parser carries from one line to the next. For a file it is stored
+//! as JSON with the read position, so that a restart in the middle of the file parses the remaining
+//! lines in the same way.
 
 use serde::{Deserialize, Serialize};
 
 use super::signs::DecimalSigns;
 use super::skipped::SkippedLines;
 
-/// How the lines are read. It is stored with the position in a file.
+/// How to parse the next line of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LineLayout {
-    /// Empty if the line that was taken for the header looks like a row.
+    /// The text of the header line, once one has been seen. Empty if the line that was treated as
+    /// the header looks like a row.
     pub(super) header: Option<String>,
     pub(super) separator: Option<u8>,
-    /// Whether a space belongs to the separator.
+    /// Whether each separator is followed by a space that is not data.
     pub(super) is_spaced: bool,
     pub(super) is_json: bool,
-    /// How many more lines must fit the separator before it is settled.
+    /// How many more lines must fit the separator before it is final.
     #[serde(default)]
     pub(super) proofs_missing: u8,
     #[serde(flatten)]
@@ -24,12 +29,14 @@ pub(super) struct LineLayout {
 }
 
 impl LineLayout {
-    /// Forgets the format, and keeps what holds for the whole stream.
+    /// Returns a layout without the header and the separator, which keeps the decimal separators
+    /// and skipped lines because those apply to the whole stream.
     pub(super) fn without_format(&self) -> Self {
         Self { signs: self.signs.clone(), skipped: self.skipped.clone(), ..Self::default() }
     }
 
-    /// Whether the line is a piece of the header, or the header behind a line that was cut short.
+    /// Whether `line` is a fragment of the header, or a truncated line directly followed by the
+    /// header.
     pub(super) fn has_cut_header(&self, line: &[u8]) -> bool {
         let (Some(header), line) = (&self.header, String::from_utf8_lossy(line)) else {
             return false;

@@ -1,22 +1,27 @@
-//! `--follow`: stores each line of a pipe or a growing file exactly once.
+//! `import --follow`: stores each line of a pipe or a growing file as a row, exactly once.
 //!
-//! The format is found line by line, so it does not depend on when a line arrives. Only the decimal
-//! sign of an ambiguous number is taken from a sample of the following lines.
+//! The import may run for months, through outages and failovers. Each request therefore updates a
+//! progress record in the same transaction as its rows, which makes it safe to repeat. A bad line
+//! is reported and skipped. This file has the main loop for a pipe, and `file` has the loop for a
+//! file.
 //!
-//! | file        | purpose                                         |
-//! |-------------|-------------------------------------------------|
-//! | table       | the columns, and the ways to fill them from CSV |
-//! | parser      | turns each line into an INSERT                  |
-//! | line_layout | what earlier lines have shown about the format  |
-//! | signs       | chooses the decimal sign of each number         |
-//! | skipped     | remembers the lines that `--skip-lines` has hit |
-//! | fit         | notices that no line fits                       |
-//! | inserts     | the waiting rows, and keys without a column     |
-//! | sender      | stores rows together with the progress          |
-//! | requests    | the requests, and the SQL for the progress      |
-//! | outage      | waits between attempts                          |
-//! | bookmark    | the progress in a pipe                          |
-//! | file/       | follows a file through restarts and rotations   |
+//! The format is detected line by line, so the result does not depend on when a line arrives. Only
+//! the decimal separator of an ambiguous number is inferred from a sample of the following lines.
+//!
+//! | file        | purpose                                                      |
+//! |-------------|--------------------------------------------------------------|
+//! | table       | the target table, and how CSV fields can map to its columns  |
+//! | parser      | turns each line into an INSERT                               |
+//! | line_layout | the format that earlier lines have established               |
+//! | signs       | chooses the decimal separator of each number                 |
+//! | skipped     | remembers the lines that `--skip-lines` has skipped          |
+//! | fit         | detects that no line fits the table                          |
+//! | inserts     | the pending rows, and JSON keys without a column             |
+//! | sender      | stores rows together with the progress record                |
+//! | requests    | the HTTP requests, and the SQL for the progress record       |
+//! | outage      | waits between retries                                        |
+//! | bookmark    | the progress record of a pipe                                |
+//! | file/       | follows a file through restarts and rotations                |
 
 mod bookmark;
 mod file;
@@ -53,18 +58,20 @@ use crate::client::terminal;
 use crate::os::fs;
 use crate::util::advice::advice;
 
-/// How long a pipe is still read after its lines have shown that none fits. A device may print a
-/// long boot log just before its first reading, and lines that are not read from a pipe are lost.
+/// How long to keep reading a pipe after concluding that none of its lines fits the table. A device
+/// may print a long boot log just before its first measurement, and lines that are not read from a
+/// pipe are lost.
 const LAST_CHANCE: Duration = Duration::from_secs(5);
 
-/// Stores the lines of a pipe, until its end or a signal.
+/// Stores the lines of a pipe until the pipe ends or a signal arrives.
 pub(super) fn from_pipe(
     import: &ImportCommand,
     session: &mut Session,
     pipe: &Pipe,
 ) -> Result<(), Failure> {
     let (name, mut input) = (import.input_name(), BufReader::new(pipe.clone()));
-    // The writer may create the table before its first line.
+    // Wait for input before reading the schema, because the program that writes to the pipe may
+    // create the table before its first line.
     input.fill_buf().map_err(|error| source::unreadable(name, &error))?;
     pipe.begin_batches();
     let table = FollowedTable::fetch(import, session, pipe)?;
@@ -113,7 +120,8 @@ pub(super) fn from_pipe(
     Ok(())
 }
 
-/// A named pipe ends when its last writer closes it, unless the import holds it open for writing.
+/// If the input is a named pipe, tells the user how to keep the import running. A named pipe ends
+/// when its last writer closes it, unless the import itself holds it open for writing.
 fn explain_end_of_named_pipe(import: &ImportCommand, session: &Session) {
     let is_stdin = import.file == "-";
     // An anonymous pipe has no path.
@@ -131,7 +139,8 @@ fn explain_end_of_named_pipe(import: &ImportCommand, session: &Session) {
     }
 }
 
-/// Reads the lines after `number` until they fill a request or pause. Returns whether more may come.
+/// Passes lines to `parser` until they fill a request or the input pauses, and advances `number` to
+/// the last line read. Returns whether more lines may follow.
 fn gather(
     table: &FollowedTable<'_>,
     input: &mut BufReader<Pipe>,

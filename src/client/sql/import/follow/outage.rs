@@ -1,7 +1,8 @@
-//! Waits between the attempts of `--follow`, and says when an outage begins and ends.
+//! Waits between the retries of `import --follow`, and reports when an outage begins and ends.
 //!
-//! Lines wait while there is no leader or the disk is full. They wait for a missing table or
-//! permission only after the first stored row.
+//! A request is retried for as long as the cluster has no leader or its disk is full. A missing
+//! table or permission is waited out only after the first row has been stored, because at the start
+//! it is a mistake in the command.
 
 use std::time::Duration;
 
@@ -12,13 +13,15 @@ use crate::client::sql::import::pipe::Pipe;
 use crate::client::terminal;
 use crate::os;
 
-/// The first and the longest pause. Rows then flow within a second of an outage's end.
+/// The first and the longest pause between retries. With these values, rows are stored again within
+/// a second of the end of an outage.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
-/// A node that takes longer to show that it runs is passed over for one attempt.
+/// A node that does not answer a probe within this time is skipped for one attempt.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
-/// Causes that one outage reports. Few exist, unless a proxy words each answer differently.
+/// The maximum number of causes to report for one outage. There are few, unless a proxy words each
+/// response differently.
 const REPORTS_MAX: usize = 20;
 
 /// The failed attempts at one request.
@@ -30,7 +33,8 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Returns when the next attempt is due. Fails if a signal leaves no time for it.
+    /// Reports `failure` if its cause is new, switches to the next node, and sleeps until the next
+    /// attempt is due. Fails if a signal has left no time for another attempt.
     pub(super) fn wait(
         &mut self,
         session: &mut Session,
@@ -38,7 +42,8 @@ impl Outage {
         why: &Failure,
     ) -> Result<(), Failure> {
         pipe.state().is_in_outage = true;
-        // The usual text asks the user to look, which the next attempt does.
+        // The usual message for an unknown outcome asks the user to check, but here the next
+        // attempt does that.
         let why = if why.status == Status::Unknown { "an answer is missing" } else { &why.text };
         let cause: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
         if !self.reported.contains(&cause) && self.reported.len() < REPORTS_MAX {
@@ -59,7 +64,8 @@ impl Outage {
     }
 }
 
-/// The next node may be the frozen leader that has caused the failure. A read passes it over.
+/// Switches to the next node. That node may be the frozen leader that caused the failure, so a
+/// read-only probe is sent first, which makes the client move on if the node does not answer.
 fn choose_next_node(session: &mut Session) {
     session.client.next_node();
     if session.client.settings().nodes.len() > 1 {
@@ -68,7 +74,7 @@ fn choose_next_node(session: &mut Session) {
     }
 }
 
-/// Repeats `attempt` until it succeeds or is refused.
+/// Repeats `attempt` until it succeeds or fails with an error that is not retryable.
 pub(super) fn outlast<T>(
     session: &mut Session,
     pipe: &Pipe,

@@ -1,15 +1,17 @@
-//! Turns each line of a stream into an INSERT.
+//! Turns each line of a CSV or JSON Lines stream into an INSERT, for `import --follow`.
 //!
-//! [`LineLayout`] is all that a line can tell about later ones. So a garbled line spoils only
-//! itself, and a restart in the middle of a file reads on in the same way.
+//! A line can affect later lines only through [`LineLayout`], the format detected so far. A garbled
+//! line therefore spoils only itself, and a restart in the middle of a file continues in the same
+//! way.
 //!
-//! The header is the first line that names columns. With `--columns` or an unknown table, it is the
-//! first line. A repeated header is skipped. Another one replaces it if it names only columns. If it
-//! names something else too, the import ends, because later values would go into wrong columns.
+//! The header is the first line that consists of column names. With `--columns`, or if the table's
+//! columns are unknown, it is simply the first line. A repeated header is skipped. A different
+//! header replaces it if all its names are columns. If it has other names too, the import stops,
+//! because later values would go into the wrong columns.
 //!
 //! The first line that fits the table decides the separator. Without a header, the next lines may
-//! outvote it. An ambiguous one, such as `attic;18,5`, ends the import. Empty rows are skipped. A
-//! last line of CSV without a line end is bad, because it may be cut short.
+//! outvote it. A line that fits two separators, such as `attic;18,5`, stops the import. Empty rows
+//! are skipped. A last line of CSV without a line ending is rejected, because it may be truncated.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -27,24 +29,27 @@ use crate::client::sql::import::{columns, layout, record, rows};
 use crate::client::terminal;
 use crate::os::fs;
 
-/// Without a header, the separator may change until it has fitted this many lines. The first may be
-/// cut short, or be a greeting.
+/// Without a header, the separator may change until this many lines have fitted it, because the
+/// first line may be truncated or be a device's greeting.
 const SEPARATOR_PROOFS: u8 = 3;
 
 const CHECK_COLUMNS: &str = "this line looks like a header: check that --columns still fits";
 
+/// Parses lines one at a time, and collects their INSERT statements in `rows`.
 pub(super) struct LineParser<'t> {
     pub(super) layout: LineLayout,
     pub(super) rows: LineRows,
     table: &'t FollowedTable<'t>,
     objects: JsonInserts,
-    /// Empty until the header has come.
+    /// The candidate ways to split a CSV line and map its fields to columns. Empty until the header
+    /// has been read.
     readings: Vec<CsvReading>,
     /// The number of the line that is being read.
     number: u64,
-    /// The line that is taken for the header only because it came first, until a row follows.
+    /// The number of a line that was treated as the header only because it came first. Cleared when
+    /// a row follows.
     assumed_header: Option<u64>,
-    /// Why the first line was no header.
+    /// The reason why the first line was not accepted as a header.
     no_header: Option<String>,
     has_rows: bool,
     /// The last line that a sample has covered. No line is sampled twice.
@@ -79,8 +84,11 @@ impl<'t> LineParser<'t> {
         })
     }
 
-    /// Adds the row of a line, or reports the line. Fails if the import cannot go on. `sample`
-    /// returns the following lines that are available, each with a line feed.
+    /// Adds the row for line `number` to `rows`, or reports the line as bad. Fails only if the
+    /// import cannot continue.
+    ///
+    /// `arrival` returns the line's time of arrival in Unix milliseconds. `sample` returns the
+    /// following lines that are already available, each ending with a line feed.
     pub(super) fn read(
         &mut self,
         number: u64,
@@ -110,7 +118,8 @@ impl<'t> LineParser<'t> {
         Ok(())
     }
 
-    /// For a stream that has ended without a row, returns statements that check its names.
+    /// For a stream that has ended without a row, returns statements that check the table and
+    /// column names without inserting anything. Otherwise returns no statements.
     pub(super) fn trial(self) -> Result<Vec<String>, Failure> {
         let import = self.table.import;
         if self.has_rows || self.objects.line > 0 {
@@ -125,6 +134,7 @@ impl<'t> LineParser<'t> {
         Ok(create.into_iter().chain([rows::trial(&import.table, &inserts.names)]).collect())
     }
 
+    /// Returns the INSERT for a line, or `None` if the line is not a row, such as a header.
     fn statement(
         &mut self,
         line: &[u8],
@@ -154,7 +164,8 @@ impl<'t> LineParser<'t> {
         }
     }
 
-    /// Applies `--skip-lines`, unless a later file has a row or a header in place of the title.
+    /// Whether `--skip-lines` skips this line. The line is not skipped if a later file has a row or
+    /// a header where the first file had its title.
     fn skips(&mut self, line: &[u8]) -> bool {
         let (table, number) = (self.table, self.number);
         let Some(lines) = table.import.skip_lines.as_ref().filter(|it| it.has(number)) else {
@@ -167,7 +178,7 @@ impl<'t> LineParser<'t> {
         }
         let fits = |CsvReading { separator, inserts }: &CsvReading| {
             let record = table.record(line, *separator);
-            // A spreadsheet fills the line of a title with separators.
+            // Require two filled fields, because a spreadsheet pads a title line with separators.
             record
                 .is_some_and(|it| it.filled().count() >= it.len().clamp(1, 2) && inserts.fits(&it))
         };
@@ -182,7 +193,8 @@ impl<'t> LineParser<'t> {
         !is_row
     }
 
-    /// The columns of the table. The header stands for them if the table was unknown at the start.
+    /// Returns the table's column names, or the header's names if the table was unknown at the
+    /// start.
     fn columns(&self) -> Vec<&str> {
         match (self.table.types.names(), self.readings.first()) {
             (all, Some(first)) if all.is_empty() => {
@@ -192,7 +204,8 @@ impl<'t> LineParser<'t> {
         }
     }
 
-    /// Whether the line begins as an object does, in a stream that is not known to be CSV.
+    /// Whether the line begins like a JSON object, in a stream that is not known to be CSV. Fails
+    /// if the stream begins with a JSON array.
     fn is_object(&self, line: &[u8]) -> Result<bool, Failure> {
         let has_header = self.layout.header.is_some() && self.assumed_header.is_none();
         let is_csv = has_header
@@ -232,7 +245,8 @@ impl<'t> LineParser<'t> {
         Ok(statement)
     }
 
-    /// Takes the first header, a repeated one or a new one.
+    /// Handles the line if it is the first header, a repeated header or a new header, and returns
+    /// whether it was one.
     fn takes_as_header(&mut self, line: &[u8]) -> Result<bool, Failure> {
         let (table, name) = (self.table, &self.table.import.table);
         let width = self.readings.first().map_or(0, |reading| reading.inserts.names.len());
@@ -250,7 +264,7 @@ impl<'t> LineParser<'t> {
             return Ok(true);
         }
         let is_first = is_awaited || self.number == 1;
-        // The next file may have another separator.
+        // On line 1 the known separator is ignored, because a new file may use a different one.
         let shown = if self.number == 1 { None } else { self.layout.separator };
         let all = self.columns();
         if !is_first && !table.may_be_header(line, shown, &all) {
@@ -289,7 +303,8 @@ impl<'t> LineParser<'t> {
         }
     }
 
-    /// Whether the first line of a later file is a row, although it has the name of a column.
+    /// Whether the first line of a later file is a row, although one of its fields equals a column
+    /// name.
     fn is_first_row(&self, line: &[u8]) -> bool {
         let is_header = |record: &CsvRecord| {
             let names = &self.readings[0].inserts.names;
@@ -300,7 +315,8 @@ impl<'t> LineParser<'t> {
         self.fitting(line).iter().any(|(_, record)| !is_header(record))
     }
 
-    /// Ends the import, because the lines below this header would go into wrong columns.
+    /// Returns the failure that stops the import, because the lines below this header would go into
+    /// the wrong columns. `unknown` is a name in the header that is not a column.
     fn unusable_header(&self, unknown: Option<&str>) -> Failure {
         let import = self.table.import;
         let why = match unknown {
@@ -342,7 +358,8 @@ impl<'t> LineParser<'t> {
         Ok(())
     }
 
-    /// The separators that make a row of several fields of this line.
+    /// Returns each candidate separator that splits the line into a valid row of several fields,
+    /// with the resulting record.
     fn fitting(&self, line: &[u8]) -> Vec<(u8, CsvRecord)> {
         let fitting = self.readings.iter().filter_map(|CsvReading { separator, inserts }| {
             let record = self.table.record(line, *separator)?;
@@ -352,7 +369,7 @@ impl<'t> LineParser<'t> {
         fitting.collect()
     }
 
-    /// The first line that fits the table decides the separator.
+    /// Fixes the separator if exactly one candidate fits the line, and fails if several do.
     fn decide_separator(&mut self, line: &[u8]) -> Result<(), Failure> {
         match &self.fitting(line)[..] {
             [] => {}
@@ -375,7 +392,8 @@ impl<'t> LineParser<'t> {
         Ok(())
     }
 
-    /// Takes another separator once more lines fit only another than have fitted this one.
+    /// Counts the line as a vote on a separator that is not final yet. Switches to another
+    /// separator once more lines have fitted only another one than have fitted the current one.
     fn review_separator(&mut self, line: &[u8]) -> Result<(), Failure> {
         if !self.fitting(line).is_empty() {
             self.layout.proofs_missing -= 1;
@@ -442,7 +460,8 @@ impl<'t> LineParser<'t> {
         if import.create && self.rows.create.is_none() {
             self.rows.create = Some(rows::create(import, &inserts.names, " TEXT"));
         }
-        // A missing column of an object that is still to be sent must not end the import.
+        // Do not set `is_csv` while JSON objects are still to be sent. With it, a missing column of
+        // such an object would stop the import.
         self.rows.is_csv |= self.objects.line == 0 || self.rows.inserts.is_empty();
         Ok(Some(statement))
     }

@@ -1,6 +1,10 @@
-//! The requests of `--follow`. Each may be repeated, so each leaves a frozen node early.
+//! The HTTP requests of `import --follow`, and the SQL that maintains its progress record.
 //!
-//! `db::history` recognises the statements on the table of keys by their beginnings.
+//! Every request is safe to repeat, so the client abandons a frozen node early instead of waiting
+//! for it.
+//!
+//! The progress record is a row in the table of idempotency keys (`PLAIN`). `db::history`
+//! recognises the statements on that table by their beginnings, so keep the two modules in step.
 
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
@@ -13,8 +17,9 @@ use crate::db::keys::PLAIN;
 use crate::os;
 use crate::util::sql_cause::SqlCause;
 
-/// An older record becomes the newest key when it is used. So an outage begins with nearly all of
-/// its day ahead, and it does not keep later keys from expiring.
+/// A record older than this is renewed when it is used, which makes it the newest key. Keys expire
+/// after a day, so an outage then begins with nearly a full day left, and the record does not keep
+/// later keys from expiring.
 const RENEWAL_SECONDS: u32 = 30 * 60;
 
 const NO_SPACE: u16 = 507;
@@ -26,10 +31,12 @@ pub(super) enum TransactionAnswer {
     Committed,
     /// The statement with this index has failed.
     Failed(usize, StatementError),
+    /// The server refused the request because of its size, with this message.
     TooLarge(String),
 }
 
-/// Sends one transaction. A lack of room is `NotReady`, because it passes.
+/// Sends `statements` as one transaction, with an idempotency key if `key` is given. A full disk is
+/// returned as the retryable `NotReady`, because it is temporary.
 pub(super) fn post(
     session: &mut Session,
     statements: &[&str],
@@ -59,7 +66,8 @@ pub(super) fn post(
     }
 }
 
-/// Returns the rows of a query whose values are all text. A missing table has none.
+/// Returns the rows of a query whose `N` columns are all text. A missing table yields no rows
+/// instead of an error.
 pub(super) fn query<const N: usize>(
     session: &mut Session,
     sql: &str,
@@ -87,13 +95,15 @@ fn send(session: &mut Session, call: ClientCall<'_>) -> Result<ServerResponse, F
     session.client.send(call.with_timeout(policy))
 }
 
-/// Adds a record unless it exists. `values` are its `request` and its `answer`, as SQL.
+/// Adds a progress record unless it exists. `values` is the SQL for its columns `request` and
+/// `answer`.
 pub(super) fn add_record(session: &mut Session, key: &str, values: &str) -> Result<(), Failure> {
     let insert = format!(
         "INSERT INTO {PLAIN}(user, key, at, request, answer) \
          VALUES('', '{key}', unixepoch(), {values}) ON CONFLICT DO NOTHING"
     );
-    // A request with a key creates the table, and removes expired rows from it.
+    // First send a request with an idempotency key, because that makes the server create the table
+    // and remove expired rows from it.
     for (sql, request_key) in [(IMPORT_START, Some(os::random_name())), (insert.as_str(), None)] {
         if let TransactionAnswer::Failed(_, StatementError { message: why, .. })
         | TransactionAnswer::TooLarge(why) = post(session, &[sql], request_key)?
@@ -104,13 +114,15 @@ pub(super) fn add_record(session: &mut Session, key: &str, values: &str) -> Resu
     Ok(())
 }
 
-/// A statement that fails unless the record exists and meets `condition`.
+/// Returns a statement that fails with a NOT NULL violation unless the record exists and meets
+/// `condition`.
 pub(super) fn require_record(key: &str, condition: &str) -> String {
     let row = format!("SELECT 1 FROM {PLAIN} WHERE user = '' AND key = '{key}' AND {condition}");
     format!("INSERT INTO {PLAIN}(key) SELECT NULL WHERE NOT EXISTS({row})")
 }
 
-/// A statement that changes the record, and a second one that renews it when that is due.
+/// Returns a statement that applies `assignments` to the record, and a second statement that renews
+/// the record if that is due.
 pub(super) fn change_record(key: &str, assignments: &str) -> [String; 2] {
     let own = format!("WHERE user = '' AND key = '{key}'");
     let renewal = format!(

@@ -1,8 +1,12 @@
-//! Stores each row exactly once, however often its request is sent.
+//! Sends the rows of `import --follow` so that each is stored exactly once, however often its
+//! request is repeated.
 //!
-//! Each request is a transaction. Its first statements check and move a record of the progress, and
-//! the rows follow. If a row is bad, each half is sent alone. Two requests either share no line, or
-//! one has all lines of the other. So a late attempt does no harm, and no clock decides anything.
+//! Each request is a transaction. Its first statements, the *guards*, check and advance a record of
+//! the import's progress, and the rows follow. If the server rejects a row, the request is split in
+//! half and each half is sent separately, until the bad row is isolated and reported.
+//!
+//! Any two requests either share no line, or one contains all lines of the other. A delayed attempt
+//! therefore does no harm, and correctness does not depend on a clock.
 
 use std::ops::RangeInclusive;
 use std::time::Instant;
@@ -19,37 +23,42 @@ use crate::client::sql::import::pipe::Pipe;
 use crate::client::terminal;
 use crate::util::sql_cause::SqlCause;
 
-/// Rows in one request, unless `--batch` says otherwise. Others wait for it briefly.
+/// The maximum number of rows in one request, unless `--batch` is given. At this size, other writes
+/// wait for the request only briefly.
 pub(super) const REQUEST_ROWS_MAX: u32 = 1000;
 
-/// Bytes of SQL that end a request. The smallest node takes that much.
+/// A request is complete once its SQL exceeds this size, which even the smallest node accepts.
 pub(super) const REQUEST_BYTES_MAX: usize = 256 << 10;
 
-/// A row in the table of keys that says which lines are stored. So a restore sets it back with the
-/// data, and `revert` leaves it alone.
+/// Records which lines are stored, as a row in the cluster's table of idempotency keys. Because it
+/// is in that table, a restore sets it back together with the data, and `revert` leaves it alone.
 pub(super) trait ProgressRecord {
-    /// The first statements of the request for `lines`. Each fails by writing NULL where none may be.
+    /// Returns the guards for the request that stores `lines`. A guard fails by writing NULL into a
+    /// NOT NULL column.
     fn guards(
         &mut self,
         session: &mut Session,
         lines: RangeInclusive<u64>,
     ) -> Result<Vec<String>, Failure>;
 
-    /// What it means that this guard has failed. `None` if the request is to be made again.
+    /// Interprets the failure of the guard with index `guard`. `may_be_stored` is true if an
+    /// earlier attempt for these lines has an unknown outcome. Returns `None` if the request should
+    /// be sent again.
     fn explain(&mut self, guard: usize, is_in_doubt: bool) -> Option<Delivery>;
 
-    /// Notes that the latest request, which ends with this line, is stored.
+    /// Records that the latest request, which ends with `line`, is stored.
     fn advance(&mut self, line: u64);
 }
 
-/// The answer to a request.
+/// The outcome of a request.
 pub(super) enum Delivery {
     Stored,
-    /// An answer was lost, and the record is gone.
+    /// The outcome cannot be determined, because a response was lost and the progress record is
+    /// gone.
     Unknown,
-    /// The record names another place from which to read.
+    /// The progress record now specifies a different position, from which reading must continue.
     Moved,
-    /// Nothing was stored because of some row.
+    /// Nothing was stored, because the server rejected a row with this message.
     BadRow(String),
 }
 
@@ -57,7 +66,8 @@ pub(super) enum Delivery {
 pub(super) struct OnceSender<'t> {
     table: &'t FollowedTable<'t>,
     pipe: &'t Pipe,
-    /// Whether the latest request has found the table.
+    /// Whether the latest request showed that the table exists, so that CREATE TABLE can be
+    /// omitted.
     has_table: bool,
     fit: FitWatch,
     missing: MissingColumns<'t>,
@@ -74,7 +84,8 @@ impl<'t> OnceSender<'t> {
         }
     }
 
-    /// Stores or reports each row. Stops and returns false if the record has moved.
+    /// Stores each row, or reports why it was not stored. Stops and returns false if the progress
+    /// record has moved (`Delivery::Moved`).
     pub(super) fn send(
         &mut self,
         session: &mut Session,
@@ -103,7 +114,8 @@ impl<'t> OnceSender<'t> {
                     continue;
                 }
                 Delivery::BadRow(why) => {
-                    // A writer may begin with all its old lines, and rely on a unique column.
+                    // A duplicate counts as fitting the table, because a writer may begin by
+                    // repeating all its old lines and rely on a unique column to reject them.
                     self.fit.has_fitted |= why.starts_with("UNIQUE constraint failed");
                     self.pipe.leave_out(&format!("{name}:{last}: {why}: {sql}"));
                     0
@@ -127,6 +139,7 @@ impl<'t> OnceSender<'t> {
         Ok(true)
     }
 
+    /// Whether any line has fitted the table so far.
     pub(super) fn has_fitted(&self) -> bool {
         self.fit.has_fitted
     }
@@ -145,7 +158,7 @@ impl<'t> OnceSender<'t> {
         )))
     }
 
-    /// Repeats a request until it has an answer.
+    /// Repeats the request for `inserts` until it has an outcome, waiting out any outage.
     fn deliver(
         &mut self,
         session: &mut Session,
@@ -165,7 +178,8 @@ impl<'t> OnceSender<'t> {
                     return Ok(delivery);
                 }
                 Err(why) if why.is_killed() => return Err(why),
-                // A refusal at the start is a mistake in the command. A later one can be mended.
+                // A refusal at the start is a mistake in the command. After a later refusal the
+                // import waits, because the operator can fix the cause.
                 Err(why) if why.is_retryable() || has_worked || is_in_doubt => {
                     outage.wait(session, self.pipe, &why)?;
                 }
@@ -174,6 +188,7 @@ impl<'t> OnceSender<'t> {
         }
     }
 
+    /// Sends the request once. Returns `None` if it should be rebuilt and sent again immediately.
     fn attempt(
         &mut self,
         session: &mut Session,
@@ -194,7 +209,7 @@ impl<'t> OnceSender<'t> {
         let answer = post(session, &statements, None);
         self.pipe.state().counts.in_doubt = match &answer {
             Err(Failure { status: Status::Unknown, .. }) => earlier_doubt.max(last),
-            // The record shows that no earlier attempt was stored.
+            // The guards passed, which shows that no earlier attempt was stored.
             Ok(TransactionAnswer::Failed(index, _)) if *index >= guards.len() => 0,
             _ => earlier_doubt,
         };
@@ -223,7 +238,7 @@ impl<'t> OnceSender<'t> {
     }
 }
 
-/// Cuts rows into requests, none of which is empty.
+/// Splits rows into requests, none of which is empty.
 fn requests(inserts: &[LineInsert], rows_max: u32) -> Vec<&[LineInsert]> {
     let (mut rows, mut bytes) = (0, 0);
     let is_last = |insert: &LineInsert| {
@@ -237,10 +252,11 @@ fn requests(inserts: &[LineInsert], rows_max: u32) -> Vec<&[LineInsert]> {
     inserts.split_inclusive(is_last).collect()
 }
 
+/// Whether `error` would occur for every row, so that searching for a bad row is pointless.
 fn concerns_all_rows(error: &StatementError, rows: &LineRows) -> bool {
     use SqlCause as C;
     error.cause.is_some_and(|cause| match cause {
-        // Each JSON object names columns of its own.
+        // All CSV rows use the same columns, whereas each JSON object has its own.
         C::NoInsertColumn => rows.is_csv,
         C::NotNull | C::MemoryLimit | C::Incomplete | C::Syntax => false,
         C::Full

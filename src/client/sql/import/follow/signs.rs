@@ -1,17 +1,20 @@
-//! Chooses the decimal sign of numbers like `1.234` in a stream that is not separated by commas.
+//! Chooses the decimal separator (the *sign*) of ambiguous numbers like `1.234` for
+//! `import --follow`, in a stream whose fields are not separated by commas.
 //!
-//! As in a whole file, unambiguous numbers such as `987,5` decide, and those in a sample of the
-//! following lines count too. A stream differs in two ways, because it cannot be corrected and
-//! imported again:
+//! As in the import of a whole file, unambiguous numbers such as `987,5` decide, including those in
+//! a sample of the following lines. A stream differs in two ways, because it cannot be corrected
+//! and imported again:
 //!
-//! * An unambiguous number is always accepted, and the majority of recent ones decides. Each column
-//!   has its own majority. A column without one follows the others, if those agree.
+//! * An unambiguous number is always accepted, and the majority of the recent ones decides. Each
+//!   column has its own majority. A column without a majority follows the other columns, if they
+//!   agree.
 //! * Without evidence, a point is assumed to be a decimal point, and a comma between semicolons to
-//!   be a decimal comma. The user is warned, and is told if later numbers contradict that.
+//!   be a decimal comma. The user is warned, and is told if later numbers contradict the
+//!   assumption.
 //!
-//! A garbled line must not multiply the other readings by 1000. For example, a voltmeter that prints
-//! `3.301` never gives evidence, so a single `3,3` would be the majority. One number therefore does
-//! not decide for a long sample, and only several in a row overturn an assumption.
+//! A garbled line must not multiply the other measurements by 1000. For example, a voltmeter that
+//! prints `3.301` never provides evidence, so a single `3,3` would be the majority. One number
+//! therefore does not decide for a long sample, and only several in a row overturn an assumption.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +25,16 @@ use crate::client::sql::import::csv::CsvRecord;
 use crate::client::sql::import::numbers::{BadNumber, Decimal, SeparatorHint};
 use crate::client::terminal;
 
-/// A majority survives two garbled numbers in a row. The bound lets it follow a replaced device.
+/// The bound on a column's lead (see `DecimalSigns::leads`). With this value a majority survives
+/// two garbled numbers in a row, but can still flip when the device is replaced.
 const LEAD_MAX: i8 = 3;
 
-/// A single line of a sample decides for at most this many others, because it may be garbled.
+/// A single unambiguous line in a sample decides for at most this many ambiguous lines, because it
+/// may be garbled.
 const DECIDED_BY_ONE_MAX: usize = 10;
 
-/// What the numbers of a stream have shown. It is stored with the position in a file.
+/// The evidence about decimal separators that a stream has provided so far. For a file, it is
+/// stored with the read position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DecimalSigns {
     #[serde(default, rename = "sign")]
@@ -48,7 +54,7 @@ enum AssumedSign {
     Comma,
 }
 
-/// A row of CSV with the reading that fits it.
+/// A CSV row, and the context that is needed to choose the decimal separators of its numbers.
 #[derive(Clone, Copy)]
 pub(super) struct SignedRow<'r> {
     pub(super) table: &'r FollowedTable<'r>,
@@ -58,6 +64,7 @@ pub(super) struct SignedRow<'r> {
     pub(super) record: &'r CsvRecord,
 }
 
+/// A field of a numeric column that contains a point or a comma.
 struct RowNumber<'r> {
     index: usize,
     column: &'r str,
@@ -66,7 +73,8 @@ struct RowNumber<'r> {
 }
 
 impl<'r> SignedRow<'r> {
-    /// The numbers that contain a point or a comma. A row of the wrong width has none.
+    /// Returns the numbers that contain a point or a comma, or nothing if the row has the wrong
+    /// number of fields.
     fn numbers(self) -> Vec<RowNumber<'r>> {
         let inserts = &self.reading.inserts;
         if inserts.width != Some(self.record.len()) {
@@ -117,8 +125,8 @@ impl DecimalSigns {
         Ok(signs)
     }
 
-    /// Reports decimal commas after numbers like `1.234` were stored as fractions, and gives up that
-    /// assumption after several in a row.
+    /// Warns if decimal commas appear after numbers like `1.234` were stored as fractions. Drops
+    /// the assumption of a decimal point after several decimal commas in a row.
     fn check_assumption(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>]) {
         if self.assumed != AssumedSign::Point {
             return;
@@ -144,6 +152,7 @@ impl DecimalSigns {
         }
     }
 
+    /// Counts each unambiguous number as a vote in its column.
     fn count(&mut self, numbers: &[RowNumber<'_>]) {
         for number in numbers {
             let SeparatorHint::Decimal(sign) = number.hint else { continue };
@@ -153,7 +162,8 @@ impl DecimalSigns {
         }
     }
 
-    /// Counts the lines after the row, whose own `numbers` are counted already.
+    /// Counts the votes in `sample`, the lines after the row. The row's own `numbers` have been
+    /// counted already.
     fn count_sample(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>], sample: &[u8]) {
         let before = self.leads.clone();
         let (mut clear, mut ambiguous) = (0, 0);
@@ -181,6 +191,7 @@ impl DecimalSigns {
         }
     }
 
+    /// Returns the sign that leads in `column`, or else the sign on which all other columns agree.
     fn majority(&self, column: &str) -> Option<Decimal> {
         let sign = |lead: &i8| match lead {
             ..0 => Some(Decimal::Comma),
@@ -193,6 +204,8 @@ impl DecimalSigns {
         })
     }
 
+    /// Returns the decimal separator for one number. Fails if the number is ambiguous and no
+    /// assumption may be made.
     fn sign(&mut self, row: SignedRow<'_>, number: &RowNumber<'_>) -> Result<Decimal, BadNumber> {
         let (written, assumption) = match number.hint {
             SeparatorHint::Decimal(sign) => return Ok(sign),

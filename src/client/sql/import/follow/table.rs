@@ -1,4 +1,11 @@
-//! The table that a stream fills, and the ways in which a line of CSV can be one of its rows.
+//! The target table of `import --follow`, and the ways in which a CSV line can map to its columns.
+//!
+//! A stream is parsed line by line, so its separator may still be unknown, and without a header a
+//! line may or may not include the primary key. Each possibility is a *reading* (`CsvReading`), and
+//! the parser picks the reading that fits the line. This module lists the readings, and has the
+//! heuristics that distinguish a header from a row.
+//!
+//! Throughout, the parameter `detected` is the separator that the stream has established, if any.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -19,6 +26,7 @@ use crate::client::sql::import::types::ValueConverter;
 use crate::client::terminal;
 use crate::db::dump::literal;
 
+/// The table's columns, fetched once at the start, and the state that lasts for the whole import.
 pub(super) struct FollowedTable<'i> {
     pub(super) import: &'i ImportCommand,
     pub(super) pipe: &'i Pipe,
@@ -26,16 +34,17 @@ pub(super) struct FollowedTable<'i> {
     pub(super) stamp: Option<ArrivalStamp>,
     /// The INTEGER PRIMARY KEY, which SQLite can fill itself.
     id: Option<String>,
-    /// Why the columns are unknown, until the first row.
+    /// The error that prevented reading the table's columns. It is cleared by the first row.
     unread: Cell<Option<Failure>>,
-    /// Whether rows have come without and with a field for the id.
+    /// Whether any row has arrived without a field for the id (index 0), and with one (index 1).
     id_uses: Cell<[bool; 2]>,
+    /// The kinds of notes that `report_new_notes` has reported.
     reported: Cell<[bool; 4]>,
     /// Whether the user was told that a number like `1.234` was read as thousands.
     pub(super) has_reported_thousands: Cell<bool>,
 }
 
-/// One way to read a line.
+/// One way to read a line: a separator, and the mapping of the resulting fields to columns.
 pub(super) struct CsvReading {
     pub(super) separator: u8,
     pub(super) inserts: CsvInserts,
@@ -78,7 +87,8 @@ impl<'i> FollowedTable<'i> {
         })
     }
 
-    /// The separators that are possible, if the stream has shown this one or none.
+    /// Returns the possible separators: the one from the options, or else `detected`, or else all
+    /// candidates.
     pub(super) fn separators(&self, shown: Option<u8>) -> Vec<u8> {
         let known = self.import.separator.or(self.import.tsv.then_some(b'\t')).or(shown);
         known.map_or_else(|| SEPARATORS.map(|(it, _)| it).to_vec(), |it| vec![it])
@@ -97,8 +107,8 @@ impl<'i> FollowedTable<'i> {
         CsvRecord::of_line(line, self.dialect(separator, 0)).ok()
     }
 
-    /// Takes a line for a header, with the separator that finds the most of `all` columns. Returns
-    /// their count, and the first name that is no column.
+    /// Parses `line` as a header, using the separator that matches `column_names` best. Returns the
+    /// number of names that are columns, and the first name that is not.
     pub(super) fn match_names(
         &self,
         line: &[u8],
@@ -115,7 +125,8 @@ impl<'i> FollowedTable<'i> {
         best.unwrap_or_else(|| (0, Some(String::from_utf8_lossy(line).into_owned())))
     }
 
-    /// Whether two fields begin with the letter of a column. It spares most rows `match_names`.
+    /// Whether two fields each begin with the same letter as some column. This cheap test avoids
+    /// `match_names` for most rows.
     pub(super) fn may_be_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
         let first = |text: &[u8]| {
             text.iter().find(|it| it.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase)
@@ -126,12 +137,14 @@ impl<'i> FollowedTable<'i> {
         has_next() && has_next()
     }
 
-    /// Whether at least two fields, and half of all, name different columns. A row may hold such
-    /// words too, but also a time or a number.
+    /// Whether the line looks like a header: at least two fields, and at least half of all, are the
+    /// names of different columns. No other field may begin with a digit, because a row that
+    /// contains such words also has a time or a number.
     pub(super) fn is_like_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
         let mut records = self.separators(shown).into_iter().filter_map(|it| self.record(line, it));
         records.any(|record| {
-            // A column may be called 1, and a row may hold that number.
+            // Count only fields with a letter, because a column may be called `1` and a row may
+            // hold that number.
             let words = record.texts().filter(|(_, text)| text.contains(char::is_alphabetic));
             let named: BTreeSet<&str> =
                 words.filter_map(|(_, text)| columns::find_column(text.trim(), all)).collect();
@@ -145,14 +158,15 @@ impl<'i> FollowedTable<'i> {
         })
     }
 
-    /// The ways to read the lines below `header`. There is none if that has no usable names.
+    /// Returns the ways to read the lines below `header`. The list is empty if the header has no
+    /// usable names.
     pub(super) fn readings(
         &self,
         header: &[u8],
         shown: Option<u8>,
     ) -> Result<Vec<CsvReading>, Failure> {
         let (given, all) = (&self.import.columns, self.types.names());
-        // Each has a rank, and only those that suit the header best are kept.
+        // Each candidate has a rank, and only those that suit the header best are kept.
         let mut ways = Vec::new();
         for separator in self.separators(shown) {
             let record = self.record(header, separator).unwrap_or_default();
@@ -177,7 +191,7 @@ impl<'i> FollowedTable<'i> {
         }
         let best = ways.iter().map(|(rank, ..)| *rank).max();
         let first = self.separators(shown)[0];
-        // A single column gives no reason for another separator than the usual one.
+        // With a single column, there is no reason to consider any separator but the default.
         let has_first = ways.iter().any(|(rank, it, ..)| Some(*rank) == best && *it == first);
         ways.retain(|(rank, it, _, width)| {
             Some(*rank) == best && (*width > 1 || *it == first || !has_first)
@@ -187,7 +201,8 @@ impl<'i> FollowedTable<'i> {
             .collect()
     }
 
-    /// The columns of a line without a header: with the id, and without it.
+    /// Returns the possible column lists for a line without a header: the table's columns without
+    /// the INTEGER PRIMARY KEY, and with it.
     fn own_orders(&self) -> Result<Vec<Vec<String>>, Failure> {
         let mut all: Vec<String> = self.types.names().into_iter().map(str::to_owned).collect();
         all.retain(|name| self.stamp.as_ref().is_none_or(|stamp| stamp.column != *name));
@@ -217,7 +232,8 @@ impl<'i> FollowedTable<'i> {
         Ok(CsvReading { separator, inserts })
     }
 
-    /// Fails if the first row needs types that are unknown. Warns once if only some rows have an id.
+    /// Fails if the first row has numbers that need conversion while the column types are unknown.
+    /// Warns once if only some rows have a field for the id.
     pub(super) fn check_row(
         &self,
         input: &str,
@@ -242,7 +258,8 @@ impl<'i> FollowedTable<'i> {
         Ok(())
     }
 
-    /// The end may be months away, so each kind of note is also reported when it is new.
+    /// Prints the import's notes whenever a new kind of note appears, because the end of the import
+    /// may be months away.
     pub(super) fn report_new_notes(&self, session: &Session) {
         let notes = self.types.notes();
         let notes = notes.borrow();

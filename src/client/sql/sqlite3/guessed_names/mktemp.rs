@@ -1,8 +1,10 @@
-//! Recognises a file from `mktemp`, and a file in a folder from `mktemp -d`.
+//! Recognises a file from `mktemp`, or a file in a directory from `mktemp -d`, so that
+//! `quorlite sqlite3` does not mistake a script's throwaway database for the cluster.
 //!
-//! Without a template, the name shows it. With one, the file is new, private and randomly named.
-//! A script's `touch app.db && chmod 600 app.db` must not look like that. So a name that the
-//! script's text spells out is not random.
+//! Without a template, `mktemp` produces a recognisable name such as `tmp.XXXXXXXXXX`. With a
+//! template, the only evidence is that the file is new, private and randomly named. A file from
+//! `touch app.db && chmod 600 app.db` must not match, so a name that appears literally in the
+//! script's text is not considered random.
 
 use std::cell::LazyCell;
 use std::env;
@@ -13,16 +15,17 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::os::script::CallingScript;
 use crate::os::{self, fs};
 
-/// The clock of a file system lags behind the system's.
+/// How far a file system's timestamps may lag behind the system clock.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(1);
 
-/// A portable template ends in `XXXXXX`.
+/// The minimum length of a random suffix, because a portable template ends in `XXXXXX`.
 const RANDOM_BYTES_MIN: usize = 6;
 
 const EXTENSIONS: [&str; 5] = [".db", ".db3", ".s3db", ".sqlite", ".sqlite3"];
 
-/// `path` is absolute and has no links. The folder where the script was started, and the home
-/// folder, are never its scratch folder.
+/// Whether `path` or one of its parent directories appears to come from `mktemp`. `path` must be
+/// absolute and free of symbolic links. The directory in which the script was started and the home
+/// directory never count as temporary.
 pub(super) fn is_from_mktemp(path: &Path, script: Option<&CallingScript>) -> bool {
     let real = |folder: Option<PathBuf>| folder.and_then(|it| fs::canonicalize(it).ok());
     let home = real(env::var_os("HOME").map(PathBuf::from));
@@ -39,13 +42,14 @@ pub(super) fn is_from_mktemp(path: &Path, script: Option<&CallingScript>) -> boo
         let is_derived = EXTENSIONS.iter().any(|it| name.contains(&format!("{it}.")));
         let is_spelled = || text.contains(&*name);
         let is_from_template = if entry == path && !fs::is_present(entry) {
-            // After `mktemp -u` or `rm`, only the name is left.
+            // After `mktemp -u` or `rm` the file does not exist, so only its name can be examined.
             let is_random = || (is_derived || !is_spelled()) && has_random_suffix(&name, &text);
             (is_temporary || is_derived) && (is_random() || suffix(&name) == "tmp")
         } else {
             (is_temporary || looks_random(&name)) && is_new_and_private(entry, age) && !is_spelled()
         };
-        // `current` stands in for `first`, unless the script may have entered its scratch folder.
+        // The current directory is excluded like the starting directory, unless the script uses
+        // `mktemp` and may thus have changed into its temporary directory.
         has_default_name(&name)
             || is_from_template && (!holds(entry, &current) || text.contains("mktemp"))
     })
@@ -61,8 +65,9 @@ fn has_default_name(name: &str) -> bool {
     matches!(rest.bytes().take_while(u8::is_ascii_alphanumeric).count(), 6 | 10)
 }
 
-/// As in `app.db.x7KqPa`. One such suffix in 15 has no inner capital, so a template of its length
-/// in the script's text counts too. A date is not random.
+/// Whether the name ends in a random suffix, as `app.db.x7KqPa` does. The usual evidence is a
+/// capital letter after the first character. One random suffix in 15 has none, so a template of the
+/// same length in the script's `text` counts too. A date is not random.
 fn has_random_suffix(name: &str, text: &str) -> bool {
     let last = suffix(name);
     let fits_template = text.split(|it| it != 'X').any(|run| run.len() == last.len())

@@ -1,17 +1,20 @@
-//! Compatibility code: guesses whether a file name means the cluster when no placeholder is set.
+//! Compatibility code: guesses whether the database name given to `quorlite sqlite3` means the
+//! cluster, when the user has not configured a placeholder (a file whose name stands for the
+//! cluster). A *call* is one invocation of that command, typically by a shell script.
 //!
-//! In release 0.5.0 every name meant the cluster, so a script's scratch file could empty a live
-//! table. Scripts that rely on that meaning must keep working, and new ones should set a
-//! placeholder. Do not extend these rules: a guess here may only refuse a call or print a warning,
-//! and it never sends a call to another database.
+//! In release 0.5.0 every name meant the cluster, so a script that used a throwaway database could
+//! empty a live table. Scripts that rely on that meaning must keep working, and new scripts should
+//! set a placeholder. Do not extend these rules: a guess here may only refuse a call or print a
+//! warning, and it never sends a call to another database.
 //!
 //! 1. The first name that a script uses means the cluster, unless it is a backup or looks like a
 //!    file from `mktemp`.
-//! 2. Any other name may be a scratch database. Such a database starts empty, so the first statement
-//!    that needs or creates a table decides. For example, `INSERT INTO checks ...` can only be meant
-//!    for the cluster if that has the table, whereas `CREATE TABLE checks ...` is refused.
-//!    Statements that only read or use temporary tables decide nothing, and run with a warning.
-//! 3. Rule 2 can be wrong, for example if a script probes its scratch database for a table. With
+//! 2. Any other name may be a throwaway database. Such a database starts empty, so the first
+//!    statement that needs or creates a table decides. For example, `INSERT INTO checks ...` is
+//!    accepted if the cluster has that table, because it can only be meant for the cluster, whereas
+//!    `CREATE TABLE checks ...` is refused. Statements that only read or use temporary tables
+//!    decide nothing, and run with a warning.
+//! 3. Rule 2 can be wrong, for example if a script probes its throwaway database for a table. With
 //!    such a name, each call that writes prints a warning, and a call whose first write is
 //!    `DROP TABLE` or `.restore` is refused. A later refusal would leave a migration half done.
 //! 4. With the first name, a call that drops or replaces data prints a warning.
@@ -47,29 +50,32 @@ use crate::util::advice::advice;
 const REMEDY: &str = "name the cluster's files in QUORLITE_PLACEHOLDER, as `quorlite help sqlite3` \
                       shows. The real sqlite3 then gets all other files";
 
-/// The file name of a call that goes to the cluster although no placeholder says so.
+/// The database name of a call that goes to the cluster although no placeholder confirms that.
 pub(in crate::client::sql) struct GuessedName {
     name: String,
-    /// Set unless it is the script's first name.
+    /// Set if the name may be a throwaway database. `None` for the script's first name.
     doubt: Option<Doubt>,
     has_warned: bool,
     has_written: bool,
 }
 
+/// Why a name may not mean the cluster, and whether it has been accepted anyway.
 struct Doubt {
     path: PathBuf,
     records: NameRecords,
-    /// Completes a sentence that begins with the name.
+    /// The reason for the suspicion, worded to follow the name in a message.
     reason: String,
-    /// False for a file that `mktemp` has created. A script may have meant to copy a database to it.
+    /// False for a file that `mktemp` has created, because the script may have meant to copy a
+    /// database to it.
     may_mean_cluster: bool,
     /// Whether a statement has needed a table of the cluster.
     is_accepted: bool,
 }
 
 impl GuessedName {
-    /// Fails if the name is known not to mean the cluster. That includes reads, because a script
-    /// that checks its backup must not get the cluster's answer.
+    /// Classifies `name` at the start of a call, and fails if it is known not to mean the cluster.
+    /// Even a call that only reads fails, because a script that checks its backup must not get
+    /// results from the cluster.
     pub(super) fn check(
         name: &str,
         input: InputUse,
@@ -82,7 +88,8 @@ impl GuessedName {
             return Err(refusal(name, "is a backup, not the cluster"));
         }
         let is_from_mktemp = mktemp::is_from_mktemp(&path, script.as_ref());
-        // Such a script may empty its copy before it names the original.
+        // Refuse a local database if the script pipes one database into another, because such a
+        // script may empty its copy before it uses the original's name.
         let is_local = inspect::starts_with(&path, SQLITE_MAGIC);
         let mut texts = script.iter().flat_map(CallingScript::texts);
         if is_local && texts.any(|text| text.lines().any(pipes_into_copy)) {
@@ -109,7 +116,8 @@ impl GuessedName {
             })
         };
         let doubt = doubt.map(|doubt| doubt.with_earlier_calls(name)).transpose()?;
-        // This may be the file that the script has used until its move.
+        // Only warn, because this may be the file that the script used before it was moved to
+        // Quorlite.
         if is_local {
             terminal::warn(format_args!(
                 "{name} is a local database, but this call goes to the cluster: {REMEDY}"
@@ -118,8 +126,8 @@ impl GuessedName {
         Ok(Self { name: name.to_owned(), doubt, has_warned: is_local, has_written: false })
     }
 
-    /// Whether [`Self::check_statement`] may ask the session, so that all earlier statements must
-    /// have been sent.
+    /// Whether [`Self::check_statement`] may query the session. If so, the caller must send all
+    /// earlier statements first.
     pub(in crate::client::sql) fn may_query(&self) -> bool {
         self.doubt.is_some() && !self.has_written
     }
@@ -173,6 +181,8 @@ impl GuessedName {
         Ok(())
     }
 
+    /// Warns that `.restore` has replaced the live database, and prints the command that reverts
+    /// it.
     pub(in crate::client::sql) fn warn_after_restore(&self, settings: &ConnectionSettings) {
         terminal::warn(format_args!(
             "{} means the cluster, so .restore has replaced the live database. `{}` reverts that. \
@@ -182,13 +192,15 @@ impl GuessedName {
         ));
     }
 
-    /// For the end of a call that has run.
+    /// At the end of a successful call, warns if no statement has shown that the name means the
+    /// cluster.
     pub(in crate::client::sql) fn warn_if_undecided(&mut self) {
         if let Some(Doubt { reason, is_accepted: false, .. }) = &self.doubt {
             self.warn_once(&format!("{reason}, but this call ran on the cluster"));
         }
     }
 
+    /// Records that the name means the cluster, because a statement needs the cluster's `table`.
     fn accept(&mut self, table: &str) -> Result<(), Failure> {
         let Some(doubt) = &mut self.doubt else { return Ok(()) };
         if !doubt.may_mean_cluster {
@@ -210,7 +222,8 @@ impl GuessedName {
 }
 
 impl Doubt {
-    /// `None` for the first name of the script.
+    /// Returns a suspicion unless `path` is the script's first name. Registers `path` as the first
+    /// name if the script has none yet.
     fn for_second_name(
         path: PathBuf,
         records: io::Result<NameRecords>,
@@ -229,8 +242,11 @@ impl Doubt {
         }))
     }
 
+    /// Applies what earlier calls have decided about this name. Fails if they refused it, or if the
+    /// file is not empty.
     fn with_earlier_calls(self, name: &str) -> Result<Self, Failure> {
-        // A file with contents is a database or a copy, so it does not start empty.
+        // A file with contents is a database or a copy of one, so rule 2, which assumes an empty
+        // database, does not apply.
         let is_empty = !fs::metadata(&self.path).is_ok_and(|file| file.len() > 0);
         match self.records.meaning(&self.path) {
             Some(NameMeaning::Cluster) if is_empty => Ok(Self { is_accepted: true, ..self }),
@@ -239,8 +255,9 @@ impl Doubt {
         }
     }
 
-    /// Also refuses the later calls for this name. The script may go on, and those calls would
-    /// expect the tables as this one leaves them.
+    /// Returns the refusal, and records it so that later calls with this name are refused too. The
+    /// script may continue, and those calls would expect the tables that this call should have
+    /// left.
     fn refuse(&self, name: &str) -> Failure {
         self.records.mark_as_scratch(&self.path);
         refusal(name, &self.reason)
@@ -251,7 +268,8 @@ fn refusal(name: &str, reason: &str) -> Failure {
     Failure::usage(format!("{name} {reason}, so this call was stopped: {REMEDY}"))
 }
 
-/// A `DROP TABLE` does not count, because scripts often begin with one and ignore its error.
+/// Returns a table that the statement would fail to find in an empty database. A `DROP TABLE` does
+/// not count, because scripts often begin with one and ignore its error.
 fn table_missing_in_empty_database(statement: &InputStatement) -> Option<String> {
     let class = statement.class;
     if class == StatementClass::Drop || !(class.is_read() || class.is_write()) {
@@ -260,7 +278,8 @@ fn table_missing_in_empty_database(statement: &InputStatement) -> Option<String>
     rehearse::missing_table(&statement.sql)
 }
 
-/// A temporary table hides that of the cluster, unless the name begins with `main.`.
+/// Whether `table` refers to a table of the cluster. A temporary table of the same name hides it,
+/// unless the name begins with `main.`.
 fn cluster_has_table(context: &mut DotContext<'_>, table: &str) -> Result<bool, Failure> {
     let (name, filter) = match table.split_once('.') {
         Some((schema, name)) if schema.eq_ignore_ascii_case("main") => (name, "schema = 'main'"),
@@ -285,7 +304,8 @@ fn drops_temporary_table(
     Ok(!schema.eq_ignore_ascii_case("main") && !context.texts(&sql)?.is_empty())
 }
 
-/// Maintenance such as VACUUM does not count, because it changes no data.
+/// Whether the statement changes persistent data, the schema or a setting of the file. Maintenance
+/// such as VACUUM does not count, because it changes no data.
 fn changes_database(statement: &InputStatement) -> bool {
     use StatementClass::{Alter, Change, Create, Drop, Insert};
     let sets_file = |pragma: Pragma<'_>| {
@@ -298,8 +318,8 @@ fn changes_database(statement: &InputStatement) -> bool {
         || statement.class.is_pragma() && Pragma::of(&statement.sql).is_some_and(sets_file)
 }
 
-/// Whether it drops a column, or deletes or updates all rows. This only selects a warning, so a scan
-/// of the text is enough.
+/// Whether the statement drops a column, or deletes or updates all rows. The result only selects a
+/// warning, so a scan of the text is enough.
 fn replaces_data(statement: &InputStatement) -> bool {
     match statement.class {
         StatementClass::Alter => has_word(statement, "DROP"),
@@ -312,27 +332,29 @@ fn has_word(statement: &InputStatement, word: &str) -> bool {
     tokens(&statement.sql).any(|token| token.is_word(word))
 }
 
-/// Whether a script's line reads `sqlite3 ONE ... | sqlite3 OTHER`. The program may be a variable.
+/// Whether a line of a shell script looks like `sqlite3 ONE ... | sqlite3 OTHER`. The program's
+/// name may be a variable.
 fn pipes_into_copy(line: &str) -> bool {
     let line = line.replace("||", " ").replace(['"', '{', '}', ';'], "");
     let code = line.split('#').next().unwrap_or_default();
     let mut files = code.split('|').filter_map(|command| {
         let mut words = command.split_whitespace();
         words.next().filter(|program| program.to_ascii_lowercase().contains("sqlite"))?;
-        // The value of an option would look like a file.
+        // Ignore commands that begin with an option, because the option's value would look like a
+        // file name.
         words.next().filter(|file| !file.starts_with('-'))
     });
     files.next().is_some_and(|first| files.any(|other| other != first))
 }
 
-/// Whether `outer` is the command line of a wrapper such as `timeout`. A script that only takes
-/// the name of its database is none.
+/// Whether `outer`, the command line of a parent process, is a wrapper such as `timeout` that only
+/// passes on `words`. A script whose only argument is the name of its database is not a wrapper.
 fn passes_on(outer: &[String], words: &[String]) -> bool {
     let program = outer.strip_suffix(words).and_then(<[String]>::last);
     program.is_some_and(|name| words.len() > 1 || name.ends_with("sqlite3"))
 }
 
-/// The absolute path without links, as far as it exists.
+/// Returns the absolute path, with symbolic links resolved in the part of it that exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let real = path.ancestors().find_map(|start| {

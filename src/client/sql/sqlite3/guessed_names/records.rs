@@ -1,12 +1,16 @@
-//! Remembers the file names that a running script has used, across its calls of `sqlite3`.
+//! Remembers which database names a running shell script has used, across its separate calls of
+//! `quorlite sqlite3`. The parent module needs this to distinguish the script's first name, which
+//! means the cluster, from later names.
 //!
-//! A record is a symbolic link, because only one of two calls can create a link. The link
-//! `SPACE.RUN.CLUSTER` leads to the script's first name, and `SPACE.RUN.CLUSTER.NAME.MEANING` marks
-//! another name. A record counts while its script runs, and a later script removes it.
+//! Each record is a symbolic link in a private directory, because only one of two concurrent calls
+//! can succeed in creating a link. The link `SPACE.RUN.CLUSTER` points to the script's first name,
+//! and `SPACE.RUN.CLUSTER.NAME.MEANING` records the decision about another name. `SPACE` identifies
+//! the boot and the container, `RUN` the run of the script, and `CLUSTER` the connection settings.
+//! A record is valid while its script runs, and a later script removes it.
 //!
-//! Each run of a script has its own first name, which also binds the scripts that it starts. The
-//! commands typed in one terminal count as one script. In a pipeline, the call that writes comes
-//! first. So a script's first call waits for its piped input.
+//! Each run of a script has its own first name, which also applies to the scripts that it starts.
+//! The commands typed in one terminal count as one script. In a pipeline, the call that writes to
+//! the pipe counts as the earlier one, so a script's first call waits for its piped input.
 
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -23,25 +27,29 @@ use crate::os::script::{self, CallingScript};
 use crate::os::{ancestors, fs};
 use crate::util::hex;
 
-/// A directory in memory avoids wear on an SD card. TMPDIR comes after these, because a script may change it.
+/// Where to create the directory of records, in order of preference. A directory in memory avoids
+/// wear on an SD card. TMPDIR is tried after these, because a script may change it.
 const PLACES: [&str; 2] = ["/dev/shm", "/tmp"];
 
-/// The wait for input of a call with other work to do first. Its writer may wait for that work.
+/// How long a call waits for its first byte of input if it has other commands to run first. The
+/// wait is limited because the pipe's writer may be waiting for those commands.
 const FIRST_BYTE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The further wait for a pipe's end, in which `(echo ...; sqlite3 FILE .dump)` gets to its second
-/// command. A logger's pipe has no end.
+/// How much longer a call waits for the pipe to close, so that `(echo ...; sqlite3 FILE .dump)` can
+/// reach its second command. The wait is limited because a logger's pipe never closes.
 const END_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// When a call reads its standard input.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::client::sql::sqlite3) enum InputUse {
+    /// Before it does anything else.
     First,
+    /// After it has run other commands.
     Later,
     Never,
 }
 
-/// What the first statements for a name have shown.
+/// What earlier calls have decided about a name.
 #[derive(Clone, Copy)]
 pub(super) enum NameMeaning {
     Cluster,
@@ -54,13 +62,14 @@ pub(super) struct NameRecords {
     space: String,
     cluster: String,
     own_run: String,
-    /// The runs whose records count, the nearest first.
+    /// The script runs whose records apply to this call, innermost first.
     enclosing_runs: Vec<String>,
 }
 
 impl NameRecords {
     pub(super) fn open(script: &CallingScript, settings: &ConnectionSettings) -> io::Result<Self> {
-        // A program that gives each job its own HOME keeps them apart on purpose.
+        // HOME is included, because a program that gives each job its own HOME intends to keep the
+        // jobs apart.
         let cluster = (&settings.nodes[0], &settings.socket, &settings.prefix, env::var_os("HOME"));
         Ok(Self {
             folder: private_folder()?,
@@ -71,9 +80,10 @@ impl NameRecords {
         })
     }
 
-    /// Returns the script's first name. That is `path` if it has used none.
+    /// Returns the script's first name. If the script has none yet, records and returns `path`.
     pub(super) fn claim_first(&self, path: &Path, input: InputUse) -> io::Result<PathBuf> {
-        // All commands of a pipeline start at once. The one that writes to it counts as the earlier.
+        // All commands of a pipeline start at the same time. Wait for input, so that the command
+        // that writes to the pipe claims its name first.
         let is_piped = fs::metadata("/proc/self/fd/0")
             .is_ok_and(|input| input.file_type().is_fifo() || input.file_type().is_socket());
         let first_byte = (PollFlags::IN, (input == InputUse::Later).then_some(FIRST_BYTE_WAIT_MAX));
@@ -85,7 +95,8 @@ impl NameRecords {
         self.read("").map_or_else(|| self.create("", path), Ok)
     }
 
-    /// A name that was refused once stays a scratch database.
+    /// Returns the recorded decision about `path`, if any. A name that was refused once remains a
+    /// throwaway database.
     pub(super) fn meaning(&self, path: &Path) -> Option<NameMeaning> {
         let has_mark = |mark| self.read(&suffix_for(path, mark)).is_some();
         if has_mark("scratch") {
@@ -94,7 +105,8 @@ impl NameRecords {
         has_mark("cluster").then_some(NameMeaning::Cluster)
     }
 
-    /// If a mark cannot be stored, the next call decides again.
+    /// Records that `path` means the cluster. Errors are ignored, because the next call then simply
+    /// decides again.
     pub(super) fn mark_as_cluster(&self, path: &Path) {
         self.create(&suffix_for(path, "cluster"), path).ok();
     }
@@ -107,7 +119,8 @@ impl NameRecords {
         self.enclosing_runs.iter().find_map(|run| fs::read_link(self.link(run, suffix)).ok())
     }
 
-    /// Returns the value of the record, which is that of another call if it was faster.
+    /// Creates a record and returns its value. If another call created the record first, returns
+    /// that call's value.
     fn create(&self, suffix: &str, value: &Path) -> io::Result<PathBuf> {
         remove_ended(&self.folder, &self.space);
         let link = self.link(&self.own_run, suffix);
@@ -130,7 +143,7 @@ fn private_folder() -> io::Result<PathBuf> {
     let user = geteuid().as_raw();
     let places = PLACES.into_iter().map(PathBuf::from).chain([env::temp_dir()]);
     let found = places.map(|it| it.join(format!(".quorlite-names-{user}"))).find(|folder| {
-        // It usually exists.
+        // Ignore errors, because the directory usually exists already.
         fs::DirBuilder::new().mode(0o700).create(folder).ok();
         fs::symlink_metadata(folder).is_ok_and(|it| it.is_dir() && it.uid() == user)
     });
@@ -141,13 +154,15 @@ fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }
 
-/// Also returns when all writers have closed the pipe.
+/// Waits for `event` on standard input, for at most `limit`. Also returns when all writers have
+/// closed the pipe.
 fn await_input(event: PollFlags, limit: Option<Duration>) -> io::Result<()> {
     let (input, limit) = (io::stdin(), limit.and_then(|it| Timespec::try_from(it).ok()));
     retry_on_intr(|| poll(&mut [PollFd::new(&input, event)], limit.as_ref()))?;
     Ok(())
 }
 
+/// Removes the records of scripts that are no longer running.
 fn remove_ended(folder: &Path, space: &str) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -1,4 +1,12 @@
-//! Reads a plain or compressed file at any offset of its text.
+//! Random access to the text of a followed file, which may be plain or compressed with gzip or
+//! zstd. All offsets refer to the uncompressed text.
+//!
+//! `import --follow` recognises a file by *points* (`FilePoint`). A point is a line end with a
+//! checksum of the *window*, the up to `WINDOW_BYTES` bytes before it. This module verifies points
+//! and searches for them.
+//!
+//! A compressed file can only be decoded forwards, so reading at an earlier offset restarts the
+//! decoder from the beginning.
 
 use std::io::{self, Read, Seek as _, SeekFrom};
 
@@ -7,23 +15,25 @@ use super::position::{DENSE_LINES, FilePoint, WINDOW_BYTES, checksum};
 use crate::client::sql::import::lines::{self, LineSplitter};
 use crate::os::fs::UnwatchedFile;
 
-/// Bytes that are read at a time. Their rows fill a few requests.
+/// The number of bytes to read at a time. The rows of one chunk fill a few requests.
 pub(super) const PIECE_BYTES: usize = 64 << 10;
 
 type Unpacker = fn(UnwatchedFile) -> io::Result<Box<dyn Read>>;
 
+/// An open file, and the state of its decoder if it is compressed.
 pub(super) struct FileText {
     pub(super) file: UnwatchedFile,
-    /// Why the text of a compressed file ends early.
+    /// The decoder's error, if the text of a compressed file ends early.
     pub(super) damage: Option<io::Error>,
     unpacker: Option<Unpacker>,
     unpacked: Option<Box<dyn Read>>,
-    /// The latest unpacked bytes, and the offset of the first. Reads overlap.
+    /// The most recently decompressed bytes, preceded by the offset of the first byte. They are
+    /// kept because consecutive reads overlap.
     recent: (u64, Vec<u8>),
 }
 
 impl FileText {
-    /// Fails with `NotFound` if the name has passed to another file.
+    /// Opens a listed file. Fails with `NotFound` if its path now refers to a different file.
     pub(super) fn open(listed: &FolderFile) -> io::Result<Self> {
         let file = UnwatchedFile::open(&listed.path)?;
         if folder::inode_of(&file.metadata()?) != listed.inode {
@@ -48,18 +58,20 @@ impl FileText {
         Self { file, damage: None, unpacker: None, unpacked: None, recent: (0, Vec::new()) }
     }
 
-    /// Reads the window before `offset`, and up to `more` bytes. Returns the window's full size too.
+    /// Reads the window before `offset`, and up to `more` bytes after it. Returns the bytes and the
+    /// expected size of the window. Fewer bytes are returned if the text ends early.
     pub(super) fn around(&mut self, offset: u64, more: usize) -> io::Result<(Vec<u8>, usize)> {
         let window = usize::try_from(offset).unwrap_or(usize::MAX).min(WINDOW_BYTES);
         Ok((self.read_at(offset - window as u64, window + more)?, window))
     }
 
+    /// Whether the text before the point's offset matches the point's checksum.
     pub(super) fn holds(&mut self, point: FilePoint) -> io::Result<bool> {
         let (bytes, window) = self.around(point.offset, 0)?;
         Ok(bytes.len() == window && checksum(&bytes) == point.checksum)
     }
 
-    /// The point behind the last byte, without a line number.
+    /// Returns the point after the last byte. Its line number is not computed, and is 0.
     pub(super) fn end(&mut self) -> io::Result<FilePoint> {
         let mut offset = if self.unpacker.is_some() { 0 } else { self.file.metadata()?.len() };
         loop {
@@ -71,8 +83,9 @@ impl FileText {
         }
     }
 
-    /// Finds a point that has moved, unless several line ends have its checksum. Returns it behind
-    /// the points of the lines before it, which the next edit may need.
+    /// Searches by checksum for a point that an edit has moved. Returns `None` unless exactly one
+    /// line end matches. The result ends with the moved point, and begins with the points of the
+    /// preceding lines, which may be needed after the next edit.
     pub(super) fn find(&mut self, point: FilePoint) -> io::Result<Option<Vec<FilePoint>>> {
         let encoding = lines::encoding_of(&self.read_at(0, PIECE_BYTES)?, None);
         let (mut splitter, mut latest) = (LineSplitter::new(encoding), Vec::<FilePoint>::new());

@@ -1,4 +1,9 @@
-//! Reads the next whole lines of one file. A half-written line stays in the file until it is whole.
+//! Reads the next complete lines of one file for `import --follow`. A partly written line is not
+//! returned until its line ending has been written.
+//!
+//! A cursor's read position is its *mark* (`FileMark`): a list of *points*, which are line ends
+//! with a checksum of the preceding bytes. Reading does not advance the read position. The caller
+//! replaces the mark with the result of `mark_at` once the lines are stored.
 
 use std::io;
 
@@ -10,28 +15,31 @@ use super::position::{FileMark, FilePoint, checksum, keeps_point};
 use crate::client::sql::import::follow::line_layout::LineLayout;
 use crate::client::sql::import::lines::{self, BadLine, LineSplitter, WholeLine};
 
+/// An open file and the read position in it.
 pub(super) struct FileCursor {
     pub(super) listed: FolderFile,
     pub(super) text: FileText,
     pub(super) mark: FileMark,
-    /// Until then its mark is not stored, because a header does not tell one file from another.
+    /// Whether the file has produced a row. Until then its mark is not stored, because a header
+    /// alone does not distinguish one file from another.
     pub(super) has_rows: bool,
-    /// What follows the last line.
+    /// Describes any incomplete text after the last complete line.
     pub(super) rest: Option<BadLine>,
     encoding: Option<&'static Encoding>,
-    /// The length and the time of the file when it had no further line.
+    /// The length and modification time of the file when a read last found no new line. Reads are
+    /// skipped while both are unchanged.
     idle_at: Option<(u64, u64)>,
 }
 
-/// Lines that follow the mark of a cursor.
+/// A chunk of complete lines that follow the mark of a cursor.
 pub(super) struct FilePiece {
     pub(super) lines: Vec<WholeLine>,
-    /// The line of the first row.
+    /// The line number of the first row, which the caller fills in after parsing.
     pub(super) first_row: Option<u64>,
-    /// Each layout, with the line from which it holds.
+    /// Each format that the parser used, with the line from which it applies.
     pub(super) layouts: Vec<(u64, LineLayout)>,
     offset: u64,
-    /// The bytes from `window` before `offset` on.
+    /// The raw bytes, which begin `window` bytes before `offset` so that checksums can be computed.
     bytes: Vec<u8>,
     window: usize,
 }
@@ -43,7 +51,9 @@ impl FileCursor {
         Self { listed, text, mark, has_rows, rest: None, encoding: None, idle_at: None }
     }
 
-    /// The lines count only if the file still holds the mark afterwards.
+    /// Reads the lines after the mark, or returns `None` if there is no complete line. `given` is
+    /// the value of `--encoding`. The lines are valid only if the file still matches the mark after
+    /// the read, which the caller must check.
     pub(super) fn read(
         &mut self,
         given: Option<&'static Encoding>,
@@ -77,7 +87,7 @@ impl FileCursor {
         }
     }
 
-    /// The mark behind the line `last` of the piece.
+    /// Returns the cursor's mark as it would be after line `last` of `chunk`.
     pub(super) fn mark_at(&self, piece: &FilePiece, last: u64) -> FileMark {
         let first = match self.mark.points.first() {
             Some(point) if self.has_rows => point.line,

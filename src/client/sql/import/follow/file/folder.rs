@@ -1,4 +1,10 @@
-//! Lists the folder of a followed file, and knows the names that a rotation gives.
+//! Lists the directory of the file that `import --follow` reads, and recognises its rotated files
+//! by their names.
+//!
+//! The *live* file is the one that the user specified. Together with its rotated files it forms a
+//! *family*. For `m.csv`, the family includes numbered names such as `m.csv.1` and `m.2.csv`, dated
+//! names such as `m.csv-20260501`, and their compressed forms. A higher number or an earlier date
+//! means an older file.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,36 +18,39 @@ use crate::util::sort;
 /// The extensions of compressed files.
 pub(super) const PACKED: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
 
-/// With fewer digits, `meter-2.csv` is another meter, and no day of `meter.csv`.
+/// The minimum number of digits in a date. With fewer digits, `meter-2.csv` is the file of another
+/// meter, and not a rotated file of `meter.csv`.
 const DATE_DIGITS_MIN: usize = 8;
 
-/// What scripts put behind a date.
+/// Suffixes that rotation scripts append to a date.
 const DATE_ENDINGS: [&str; 3] = ["Z", ".bak", ".old"];
 
+/// A file and its metadata at the time when the directory was listed.
 #[derive(Clone)]
 pub(super) struct FolderFile {
     pub(super) path: PathBuf,
     pub(super) role: RotationRole,
     pub(super) inode: InodeBirth,
-    /// In Unix microseconds.
+    /// The modification time in Unix microseconds.
     pub(super) modified: u64,
     pub(super) length: u64,
 }
 
-/// What a name says about a file. Older files sort first.
+/// How a file relates to the followed file, judging by its name. Older files sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RotationRole {
+    /// A rotated file, with its sort key: the parts of its date, or its negated number.
     Rotated(Vec<i128>),
     Live,
     Other,
 }
 
-/// The live file and its rotated files, oldest first.
+/// Lists the live file and its rotated files, oldest first.
 pub(super) fn family(live: &Path) -> io::Result<Vec<FolderFile>> {
     list(live, |role| *role != RotationRole::Other)
 }
 
-/// The other files of the folder.
+/// Lists the files in the directory that are neither the live file nor its rotated files.
 pub(super) fn neighbours(live: &Path) -> io::Result<Vec<FolderFile>> {
     list(live, |role| *role == RotationRole::Other)
 }
@@ -64,11 +73,11 @@ fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<Fol
         }
     }
     sort::by(&mut files, |one, other| (&one.role, &one.path).cmp(&(&other.role, &other.path)));
-    // While a file is being compressed, only the plain one is whole.
+    // While a file is being compressed, both forms exist and only the plain file is complete.
     files.dedup_by(|packed, plain| {
         packed.role == plain.role && packed.path.with_extension("") == plain.path
     });
-    // The live name may be a link to a dated one.
+    // The live name may be a link to a dated name, which must not be listed a second time.
     let linked = files.iter().find(|it| it.role == RotationRole::Live).map(|it| it.inode);
     files.retain(|it| it.role == RotationRole::Live || Some(it.inode) != linked);
     Ok(files)
@@ -84,7 +93,8 @@ fn role_of(live: &str, name: &str) -> RotationRole {
     let added =
         name.strip_prefix(live).or_else(|| name.strip_prefix(stem)?.strip_suffix(extension));
     let Some(added) = added else { return RotationRole::Other };
-    // Without a sign before them, only the digits of a year are no part of another name.
+    // Without a delimiter, the suffix must begin like a year. Other digits may be part of an
+    // unrelated name, such as `m12345678.csv`.
     let groups = added.strip_prefix(['.', '-', '_']).or(added.starts_with("20").then_some(added));
     let Some(groups) = groups else { return RotationRole::Other };
     let is_date = groups.bytes().filter(u8::is_ascii_digit).count() >= DATE_DIGITS_MIN;

@@ -1,13 +1,21 @@
-//! Follows a growing file. Its position commits with its rows, and nothing is kept on this box.
+//! `import --follow FILE`: stores the lines of a growing file, across restarts and log rotations.
 //!
-//! | file     | purpose                                  |
-//! |----------|------------------------------------------|
-//! | position | how far the files are read               |
-//! | stored   | keeps the position in the cluster        |
-//! | folder   | lists the file and its rotated files     |
-//! | content  | reads plain and compressed files         |
-//! | plan     | decides which files are read from where  |
-//! | cursor   | reads the next lines of one file         |
+//! The read position is committed in the same transaction as the rows, so the client keeps no state
+//! on its own host. The position has a *mark* (`FileMark`) for each recent file: the offsets and
+//! checksums of some line ends, which identify the file by its content.
+//!
+//! At the start, and whenever the directory changes, the follower builds a *plan* that matches the
+//! marks to the present files and has one cursor for each file to read. The main loop reads a chunk
+//! of lines, checks that the plan is still current, and then stores the chunk.
+//!
+//! | file      | purpose                                               |
+//! |-----------|-------------------------------------------------------|
+//! | position  | describes how far each file has been read             |
+//! | stored    | keeps the position in the cluster                     |
+//! | directory | lists the followed file and its rotated files         |
+//! | content   | reads plain and compressed files                      |
+//! | plan      | decides which files to read, and from which offset    |
+//! | cursor    | reads the next lines of one file                      |
 
 mod content;
 mod cursor;
@@ -39,14 +47,16 @@ use crate::client::sql::import::pipe::Pipe;
 use crate::client::terminal;
 use crate::os::{self, fs};
 
-/// The pause at the end of the file. The write has the rest of a second.
+/// How long to sleep at the end of the file. A line should be stored within a second, and this
+/// leaves the rest of that second for the write.
 const POLL_TIME: Duration = Duration::from_millis(250);
 
-/// The wait for a file that is being written anew, as by `curl -o`. One that was only cut short
-/// looks the same, and its new lines are this late at most.
+/// How long to wait for a file that is being rewritten in place, as by `curl -o`. A file that was
+/// merely truncated looks the same, so its new lines are delayed by at most this time.
 const REWRITE_TIME_MAX: Duration = Duration::from_mins(1);
 
-/// Whether the input is a regular file, or is missing between a rotation and its next line.
+/// Whether the input is a regular file. A missing file also counts if it has rotated files, because
+/// the writer may not have recreated it yet.
 pub(in crate::client::sql::import) fn is_of_file(import: &ImportCommand) -> bool {
     let path = Path::new(&import.file);
     let is_rotated =
@@ -54,7 +64,7 @@ pub(in crate::client::sql::import) fn is_of_file(import: &ImportCommand) -> bool
     import.file != "-" && (fs::is_file(path) || is_rotated())
 }
 
-/// Stores the lines of a file, until a signal.
+/// Stores the lines of a file until a signal arrives.
 pub(in crate::client::sql::import) fn from_file(
     import: &ImportCommand,
     session: &mut Session,
@@ -74,7 +84,8 @@ pub(in crate::client::sql::import) fn from_file(
     follower.resume(session)?;
     while !pipe.is_signalled() {
         let piece = follower.next_piece().map_err(unreadable)?;
-        // Only a check after the read shows that the lines are of the file that was meant.
+        // Check the plan after the read, because only that shows that the lines came from the
+        // intended file.
         if !follower.plan.is_current(follower.path).map_err(unreadable)? {
             follower.replan(&follower.plan.position(None))?;
         } else if let Some((index, piece)) = piece {
@@ -91,19 +102,20 @@ pub(in crate::client::sql::import) fn from_file(
     Ok(())
 }
 
+/// The state of an import that follows one file and its rotated files.
 struct FileFollower<'t> {
     table: &'t FollowedTable<'t>,
     path: &'t Path,
     sender: OnceSender<'t>,
     stored: StoredPosition<'t>,
     plan: ReadingPlan,
-    /// The rotated files whose bad end was reported.
+    /// The rotated files whose damaged or incomplete end has already been reported.
     cut_files: BTreeSet<InodeBirth>,
     has_rested: bool,
 }
 
 impl FileFollower<'_> {
-    /// Goes on from the position that the cluster has.
+    /// Fetches the position from the cluster, and continues reading from there.
     fn resume(&mut self, session: &mut Session) -> Result<(), Failure> {
         let position = outage::outlast(session, self.table.pipe, |it| self.stored.fetch(it))?;
         self.replan(&position)?;
@@ -114,7 +126,8 @@ impl FileFollower<'_> {
         Ok(())
     }
 
-    /// Makes plans until the folder has stood still during one.
+    /// Builds a new plan for `position`, retrying until the directory does not change during
+    /// planning, and prints the plan's warnings.
     fn replan(&mut self, position: &FollowPosition) -> Result<(), Failure> {
         let open = self.plan.cursors.iter().rfind(|cursor| cursor.has_rows);
         let start = Instant::now();
@@ -144,11 +157,13 @@ impl FileFollower<'_> {
         Ok(())
     }
 
-    /// Reads from the oldest file that has more lines.
+    /// Reads from the oldest file that has more lines. Returns the index of its cursor and the
+    /// lines, or `None` if no file has any.
     fn next_piece(&mut self) -> io::Result<Option<(usize, FilePiece)>> {
         let mut layout = None;
         for (index, cursor) in self.plan.cursors.iter_mut().enumerate() {
-            // A writer that does not notice the rotation does not repeat its header.
+            // A new file inherits the format of the previous file, because a writer that does not
+            // notice the rotation does not repeat its header.
             if let Some(layout) = layout
                 && cursor.mark.points.is_empty()
             {
@@ -174,6 +189,7 @@ impl FileFollower<'_> {
         Ok(None)
     }
 
+    /// Parses and stores the lines that the cursor at `index` has read, and advances its mark.
     fn store(
         &mut self,
         session: &mut Session,
@@ -185,7 +201,8 @@ impl FileFollower<'_> {
         let mut parser = LineParser::new(self.table, &name, cursor.mark.layout.clone())?;
         let mut last = cursor.mark.end().line;
         pipe.settle(last, 0);
-        // The two parts are not joined, because the rotation may have dropped bytes between them.
+        // If a rotation split a line, its two parts are not joined, because the rotation may have
+        // dropped bytes between them.
         if last == 0
             && self.plan.begins_within_line(index)
             && let Some(line) = piece.lines.first_mut()
@@ -216,8 +233,9 @@ impl FileFollower<'_> {
                 Ok(())
             });
         piece.first_row = parser.rows.inserts.first().map(|insert| insert.line);
-        // A power cut then takes no stored line from the file. Not every file system can do this,
-        // and the points of the mark are for those.
+        // Sync the file first, so that a power cut cannot remove lines that are already stored. Not
+        // every file system supports this. On those that do not, the checksums in the mark detect
+        // the lost lines.
         fs::sync_foreign(&cursor.text.file).ok();
         let position_at = |line| self.plan.position(Some((index, &cursor.mark_at(&piece, line))));
         let is_sent =
@@ -236,7 +254,8 @@ impl FileFollower<'_> {
         parsed
     }
 
-    /// Lets lines gather. A file is given up only here, because good lines may follow many bad ones.
+    /// Sleeps to let more lines accumulate. Fails if no line fits the table. That is checked only
+    /// here, at the end of the file, because good lines may follow many bad lines.
     fn rest(&mut self, session: &Session) -> Result<(), Failure> {
         self.sender.check_fit()?;
         if !std::mem::replace(&mut self.has_rested, true) {

@@ -1,17 +1,24 @@
-//! Finds the marked files in the folder, and decides which files are read from where.
+//! Decides which files `import --follow` reads, and from which offset, given the stored position.
 //!
-//! The same rules hold at a start and after a rotation. Whatever they cannot decide is a [`FileDoubt`].
-//! The folder may change meanwhile, so a plan counts only while [`ReadingPlan::is_current`].
+//! The position has a *mark* (`FileMark`) for each recently read file. A mark holds the inode and
+//! some *points*, which are line ends with a checksum of the preceding bytes. The files may since
+//! have been renamed, copied, compressed or edited, so each mark is matched to a file first by
+//! inode, then by content, and finally by a partial match. Newer files without a mark are read from
+//! line 1. The *live* file is the one with the name that the user specified.
 //!
-//! | event                          | what the import does                      |
-//! |--------------------------------|-------------------------------------------|
-//! | the first start                | reads from line 1, but no rotated file    |
-//! | rotations, also during a stop  | reads the rest of each file, oldest first |
-//! | a write to a renamed file      | stores it, for the last two such files    |
-//! | the file has lost its tail     | warns, and goes on where it still agrees  |
-//! | old lines are edited or cut    | warns, and goes on after the stored lines |
-//! | its lines are written anew     | waits a while, and goes on after them     |
-//! | the file is gone or rewritten  | warns, and reads the new one from line 1  |
+//! The same rules apply at a start and after a rotation. Whatever they cannot decide is reported as
+//! a `FileWarning`. The directory may change at any time, so a plan is valid only while
+//! [`ReadingPlan::is_current`] returns true.
+//!
+//! | event                             | what the import does                                |
+//! |-----------------------------------|-----------------------------------------------------|
+//! | the first start                   | reads from line 1, and ignores rotated files        |
+//! | rotations, also while stopped     | reads the rest of each file, oldest first           |
+//! | a write to a renamed file         | stores the lines, for the last two such files       |
+//! | the file has lost its tail        | warns, and continues after the last matching point  |
+//! | old lines are edited or removed   | warns, and continues after the stored lines         |
+//! | the same lines are written again  | waits a while, and continues after them             |
+//! | the file is gone or has new text  | warns, and reads the new file from line 1           |
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -24,21 +31,25 @@ use super::position::{FileMark, FilePoint, FollowPosition};
 use crate::client::sql::import::lines::BadLine;
 use crate::util::sort;
 
-/// A compressor or a file system may round the time of a file down by this many microseconds.
+/// A compressor or a file system may round a modification time down by this many microseconds.
 const ROUNDING: u64 = 2_000_000;
 
+/// The files to read, each with a cursor at the position from which to continue.
 #[derive(Default)]
 pub(super) struct ReadingPlan {
-    /// Oldest first.
+    /// One cursor for each file, oldest file first.
     pub(super) cursors: Vec<FileCursor>,
     pub(super) doubts: Vec<FileDoubt>,
-    /// The position without the marks, which the cursors have.
+    /// The position without its marks, which are kept in the cursors.
     base: FollowPosition,
+    /// The live file and its rotated files when planning began, oldest first.
     family: Vec<FolderFile>,
-    /// The live file, and its end before anything was decided. That shows a truncation.
+    /// The live file, and its end when planning began. A later truncation is detected because the
+    /// file no longer matches that point.
     live: Option<(FileText, FilePoint)>,
 }
 
+/// A warning that lines may be missing or stored twice, or that a file was changed or skipped.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FileDoubt {
     #[error(
@@ -81,7 +92,8 @@ pub(super) enum FileDoubt {
 }
 
 impl ReadingPlan {
-    /// `open` is the cursor of the newest mark, whose file may have left the folder.
+    /// Builds the plan for the live file `path`. `open` is the previous plan's cursor for the
+    /// newest mark. Its file can still be read even if it has left the directory.
     pub(super) fn new(
         path: &Path,
         position: &FollowPosition,
@@ -124,13 +136,15 @@ impl ReadingPlan {
             }
         }
         for mark in older {
-            // A changed file between marked ones would else count as new, without a warning.
+            // Look for a partial match between the matched files. Otherwise a changed file there
+            // would be treated as new, without a warning.
             let marked: Vec<usize> =
                 (0..plan.family.len()).filter(|at| plan.has(&files[*at])).collect();
             let between =
                 if let [first, .., last] = marked[..] { &files[first..last] } else { &[][..] };
             if !plan.find_beginning(&between.iter().collect::<Vec<_>>(), mark)? {
-                // It was read to its end before the next file began.
+                // The mark can be dropped, because its file was read to the end before the next
+                // file began.
                 plan.base.since = plan.base.since.max(mark.modified);
             }
         }
@@ -139,7 +153,7 @@ impl ReadingPlan {
         Ok(plan)
     }
 
-    /// Whether no file was renamed, added, removed or truncated since the plan was begun.
+    /// Whether no file was renamed, added, removed or truncated since planning began.
     pub(super) fn is_current(&mut self, path: &Path) -> io::Result<bool> {
         let now = folder::family(path)?;
         let is_same = |(old, new): (&FolderFile, &FolderFile)| {
@@ -157,7 +171,8 @@ impl ReadingPlan {
         self.live.as_mut().map_or(Ok(true), |(text, end)| text.holds(*end))
     }
 
-    /// Whether the marked file was cut in place without a copy, and so far has only its old lines.
+    /// Whether the live file may be in the middle of being rewritten: it was truncated in place, no
+    /// copy was found, and so far it contains only a prefix of its old lines.
     pub(super) fn may_be_half_rewritten(&mut self, mark: &FileMark) -> io::Result<bool> {
         let is_lost = |it: &FileDoubt| matches!(it, FileDoubt::Gone(..) | FileDoubt::Shortened(..));
         let is_in_place = self.live_file().is_some_and(|live| live.inode == mark.inode);
@@ -173,7 +188,8 @@ impl ReadingPlan {
         Ok(true)
     }
 
-    /// The position of the cursors, of which one may have `moved` to another mark.
+    /// Returns the position that the cursors represent. `moved` optionally replaces the mark of the
+    /// cursor with the given index.
     pub(super) fn position(&self, moved: Option<(usize, &FileMark)>) -> FollowPosition {
         let marks = self.cursors.iter().enumerate().filter_map(|(index, cursor)| match moved {
             Some((own, mark)) if own == index => Some(mark.clone()),
@@ -182,7 +198,8 @@ impl ReadingPlan {
         self.base.with(marks.collect())
     }
 
-    /// Whether the file before this cursor was copied from the live one in the middle of a line.
+    /// Whether the file of the cursor at `index` may begin with the rest of a line. That happens
+    /// when the previous file is a copy of the live file that was made in the middle of a line.
     pub(super) fn begins_within_line(&self, index: usize) -> bool {
         let born = self.live_file().map_or(0, |live| live.inode.1);
         self.cursors[..index].last().is_some_and(|FileCursor { listed, rest, .. }| {
@@ -200,7 +217,8 @@ impl ReadingPlan {
         self.cursors.iter().any(|cursor| cursor.listed.inode == file.inode)
     }
 
-    /// Gives the mark to a file that has none and holds `points`.
+    /// Creates a cursor at `mark` for `file`, provided that the file has no cursor yet and matches
+    /// all `points`. Returns whether it did.
     fn claim(
         &mut self,
         file: &FolderFile,
@@ -213,11 +231,14 @@ impl ReadingPlan {
         Ok(true)
     }
 
+    /// Matches `mark` to the file with the same inode, if that file still matches the mark's last
+    /// point. Like the other `find_*` methods, adds a cursor and returns true on success.
     fn find_by_inode(&mut self, files: &[FolderFile], mark: &FileMark) -> io::Result<bool> {
         let own = files.iter().find(|file| file.inode == mark.inode);
         own.map_or(Ok(false), |file| self.claim(file, mark, &[mark.end()]))
     }
 
+    /// Matches `mark` to the first of `files` that matches all its points.
     fn find_by_content(&mut self, files: &[&FolderFile], mark: &FileMark) -> io::Result<bool> {
         for file in files {
             if self.claim(file, mark, &mark.points)? {
@@ -227,7 +248,7 @@ impl ReadingPlan {
         Ok(false)
     }
 
-    /// Finds the mark in a live file in which somebody has changed or removed lines.
+    /// Matches `mark` to the live file, assuming that lines were changed or removed in that file.
     fn find_edited(&mut self, open: Option<&FileCursor>, mark: &FileMark) -> io::Result<bool> {
         let Some(live) = self.live_file().filter(|it| !self.has(it)).cloned() else {
             return Ok(false);
@@ -249,6 +270,8 @@ impl ReadingPlan {
         Ok(true)
     }
 
+    /// Continues to read the marked file through the descriptor of the previous cursor, which works
+    /// even if the file was moved or deleted. Returns whether that is possible.
     fn keep_open(&mut self, open: Option<&FileCursor>, mark: &FileMark) -> io::Result<bool> {
         let Some(open) = open.filter(|it| it.listed.inode == mark.inode) else { return Ok(false) };
         let mut text = FileText::plain(open.text.file.try_clone()?);
@@ -264,7 +287,8 @@ impl ReadingPlan {
         Ok(is_whole)
     }
 
-    /// Finds the file that holds the most points of a mark whose end is in no file.
+    /// Matches a mark whose last point is in no file to the file that matches the most leading
+    /// points. Reading continues after the last matching point, with a warning.
     fn find_beginning(&mut self, files: &[&FolderFile], mark: &FileMark) -> io::Result<bool> {
         let mut best: Option<(usize, &FolderFile, FileText)> = None;
         for file in files.iter().filter(|it| !self.has(it) && it.role != RotationRole::Other) {
@@ -297,7 +321,9 @@ impl ReadingPlan {
         Ok(true)
     }
 
-    /// Adds the files that are newer than the oldest marked one, by their names and their times.
+    /// Adds cursors for the files without a mark that are newer than the oldest marked file, both
+    /// by name and by modification time. If name and time disagree, the file is skipped with a
+    /// warning.
     fn add_unmarked(&mut self) -> io::Result<()> {
         let oldest = self.family.iter().find(|file| self.has(file)).cloned();
         let unmarked: Vec<_> = self.family.iter().filter(|it| !self.has(it)).cloned().collect();
@@ -336,7 +362,8 @@ impl ReadingPlan {
         Ok(())
     }
 
-    /// Whether this is a copy that a person has made, or a rotation that has yet to truncate.
+    /// Whether `file` only duplicates the start of another file. It may be a manual copy, or come
+    /// from a copy-and-truncate rotation that has not truncated the original yet.
     fn is_copy(&mut self, file: &FolderFile, text: &mut FileText) -> io::Result<bool> {
         // The original may have grown and been rotated since.
         for FileCursor { listed, text: original, .. } in &mut self.cursors {
@@ -348,7 +375,8 @@ impl ReadingPlan {
                 return Ok(true);
             }
         }
-        // A file that was finished before the live one began is no copy, whatever its lines are.
+        // A file that was finished before the live file was created is not a copy, whatever its
+        // lines are.
         let born = self.live_file().map_or(0, |live| live.inode.1.min(live.modified));
         let is_later = (file.modified, file.inode.1) >= (born, born);
         match &mut self.live {
@@ -357,7 +385,9 @@ impl ReadingPlan {
         }
     }
 
-    /// Orders the cursors by age. A file of another name follows those that were changed before it.
+    /// Orders the cursors by age. A file whose name is not that of a rotation goes after the
+    /// rotated files that were modified before it. Adds a warning if the newest marked file has
+    /// such a name.
     fn sort(&mut self, path: &Path) {
         let marked = self.cursors.iter().filter(|it| it.has_rows).map(|it| it.listed.clone());
         let rotated: Vec<FolderFile> = marked.filter(|it| it.role < RotationRole::Live).collect();
@@ -375,7 +405,8 @@ impl ReadingPlan {
     }
 }
 
-/// The files that may be a copy of the marked one. If several have its lines, the first is meant.
+/// Returns the files that may be a copy of the marked file, most likely first. If several contain
+/// its lines, the first is used.
 fn likely_files<'f>(path: &Path, files: &'f [FolderFile], mark: &FileMark) -> Vec<&'f FolderFile> {
     let own = path.file_name().unwrap_or_default().as_encoded_bytes();
     let mut likely: Vec<&FolderFile> = files.iter().collect();
@@ -394,7 +425,7 @@ fn likely_files<'f>(path: &Path, files: &'f [FolderFile], mark: &FileMark) -> Ve
     likely
 }
 
-/// Opens a file if it can be read and holds all these points.
+/// Opens `file`. Returns `None` if it is inaccessible or does not match all `points`.
 pub(super) fn open_holding(
     file: &FolderFile,
     points: &[FilePoint],

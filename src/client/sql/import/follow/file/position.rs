@@ -1,50 +1,64 @@
-//! How far a followed file and its rotated files are stored. The cluster keeps this as JSON.
+//! The read position of `import --follow`: how much of the followed file and of its rotated files
+//! has been stored. The cluster keeps the position as JSON.
 //!
-//! A file is known by checksums of the bytes before some line ends. An inode alone would not do: a
-//! copy has another one, and a truncated or new file may have the same.
+//! The position has a *mark* for each recent file. A mark lists *points*, which are line ends with
+//! a checksum of the bytes before them. The points identify the file by its content. An inode alone
+//! would not be enough, because a copy has a different inode, and a truncated or new file may have
+//! the same one.
+//!
+//! Points are dense near the last stored line and sparser further back. The mark thus stays small,
+//! and can still show how much of the file survived if its tail is lost.
 
 use serde::{Deserialize, Serialize};
 
 use crate::client::sql::import::follow::line_layout::LineLayout;
 
-/// The bytes before a point that its checksum covers: several lines, as one may be repeated.
+/// The number of bytes before a point that its checksum covers. This spans several lines, because a
+/// single line may occur more than once.
 pub(super) const WINDOW_BYTES: usize = 1024;
 
-/// Files that stay marked, because a writer may append to a renamed one. Each request has them all.
+/// The number of files that keep a mark. Renamed files need one because a writer may still append
+/// to them, but every request carries all marks.
 const MARKS_MAX: usize = 3;
 
-/// Each of this many last lines has a point, so that a lost tail of that length is found exactly.
+/// This many of the last lines each have a point, so that a lost tail of up to this length is
+/// located exactly.
 pub(super) const DENSE_LINES: u64 = 16;
 
-/// Up to this distance, there is one more point each time that the distance doubles.
+/// Beyond `DENSE_LINES`, and up to this many lines from the end, one more point is kept each time
+/// the distance doubles.
 const SPARSE_LINES: u64 = 4096;
 
-/// The inode, and the Unix time of its birth in microseconds or 0.
+/// Identifies a file by its inode number and its creation time in Unix microseconds (0 if unknown).
 pub(super) type InodeBirth = (u64, u64);
 
+/// How far the followed file and its rotated files have been stored.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct FollowPosition {
-    /// The latest change of a rotated file that needs no mark any more, in Unix microseconds.
+    /// The latest modification time, in Unix microseconds, of the rotated files that no longer need
+    /// a mark.
     pub(super) since: u64,
-    /// The files that have given rows, oldest first.
+    /// The marks of the files that have produced rows, oldest first.
     pub(super) marks: Vec<FileMark>,
-    /// Files that have vanished while they were read. Another box of the same name may have them.
+    /// The marks of files that vanished while they were being read. They are kept because the files
+    /// may be on another host with the same name.
     pub(super) gone: Vec<FileMark>,
-    /// What holds for the next file, if that has no header.
+    /// The format to assume for the next file, if that file has no header.
     pub(super) layout: LineLayout,
 }
 
+/// The identity of one file, and the read position in it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct FileMark {
     pub(super) inode: InodeBirth,
-    /// In Unix microseconds.
+    /// The file's modification time in Unix microseconds.
     pub(super) modified: u64,
-    /// From the end of the first row to the end of the last line that was read.
+    /// Selected line ends, from the end of the first row to the end of the last line that was read.
     pub(super) points: Vec<FilePoint>,
     pub(super) layout: LineLayout,
 }
 
-/// The end of a line.
+/// The end of a line, with a checksum of up to `WINDOW_BYTES` bytes before it.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(from = "(u64, u64, u32)", into = "(u64, u64, u32)")]
 pub(super) struct FilePoint {
@@ -54,7 +68,8 @@ pub(super) struct FilePoint {
 }
 
 impl FollowPosition {
-    /// The position with these marks, of which it keeps only what a restart needs.
+    /// Returns this position with `marks` as its marks, reduced to what a restart needs: the newest
+    /// `MARKS_MAX` marks, of which all but the newest keep only their first and last points.
     pub(super) fn with(&self, mut marks: Vec<FileMark>) -> Self {
         let done = marks.drain(..marks.len().saturating_sub(MARKS_MAX));
         let since = done.map(|mark| mark.modified).fold(self.since, u64::max);
@@ -70,18 +85,19 @@ impl FollowPosition {
 }
 
 impl FileMark {
+    /// Returns the point at which reading continues, which is the start of the file for a new mark.
     pub(super) fn end(&self) -> FilePoint {
         self.points.last().copied().unwrap_or_default()
     }
 }
 
-/// Whether a line keeps its point at this distance from the last line.
+/// Whether `line` keeps its point when it is `distance` lines before the last line.
 pub(super) fn keeps_point(line: u64, distance: u64) -> bool {
     distance < DENSE_LINES
         || (distance < SPARSE_LINES && line.is_multiple_of(1 << distance.ilog2()))
 }
 
-/// The checksum of the point behind these bytes.
+/// Returns the checksum for a point at the end of `before`.
 pub(super) fn checksum(before: &[u8]) -> u32 {
     crc32c::crc32c(&before[before.len().saturating_sub(WINDOW_BYTES)..])
 }

@@ -1,11 +1,16 @@
-//! Keeps the position in the table of keys, under `follow TABLE SOURCE`.
+//! Stores the read position of `import --follow FILE` in the cluster, so that it commits atomically
+//! with the imported rows.
 //!
-//! `answer` has the position, and `request` its version. A request stores its rows only if the
-//! version is the one from which they were read. So a second importer, a late request of a killed
-//! one and a restore all have one effect: the importer fetches the position, and reads from there.
+//! The position is a row in the table of idempotency keys, with the key `follow TABLE SOURCE`. The
+//! *source* identifies the file. It is the value of `--source`, or else is made of the host's name
+//! and the path. The column `answer` holds the position as JSON, and `request` holds its version.
 //!
-//! A file without a position may begin with the stored lines of another source. The import then
-//! ends and asks for `--source`, because it would store those lines twice.
+//! A request stores its rows only if the version is still the one from which the rows were read. A
+//! second importer, a late request from a killed importer and a restore therefore all have the same
+//! effect: the importer fetches the position again, and reads from there.
+//!
+//! A file without a position may begin with lines that were stored under another source. The import
+//! then stops and asks for `--source`, because it would otherwise store those lines twice.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -30,23 +35,27 @@ use crate::db::keys::PLAIN;
 use crate::os::fs;
 use crate::util::hex;
 
-/// By this length of `request`, a node knows that the row must not expire.
+/// The length of a version. A node recognises a position by this length of `request`, and does not
+/// let the row expire.
 const VERSION_BYTES: usize = 8;
 
-/// What remains needs no quotes in SQL or a shell, and is not escaped a second time.
+/// The characters that are percent-encoded in a key. The result needs no quoting in SQL or a shell.
+/// `%` is exempt, so that an encoded source is not encoded a second time.
 const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_').remove(b':').remove(b'%');
 
+/// Access to the row that holds the position of one followed file.
 pub(super) struct StoredPosition<'i> {
     import: &'i ImportCommand,
-    /// The start of the keys of all files that fill this table.
+    /// The common prefix of the keys of all files that are imported into this table.
     prefix: String,
     source: String,
-    /// In hexadecimal digits. Empty until it is fetched.
+    /// The last known version, in hexadecimal. Empty until the position has been fetched.
     version: String,
 }
 
-/// Moves the stored position through the lines of one piece.
+/// The progress record for the requests of one chunk of lines. `position_at` returns the position
+/// after a given line of the chunk.
 pub(super) struct PositionChange<'c, 'i> {
     stored: &'c mut StoredPosition<'i>,
     position_at: &'c dyn Fn(u64) -> FollowPosition,
@@ -62,7 +71,8 @@ impl<'i> StoredPosition<'i> {
         Ok(Self { import, prefix, source, version: String::new() })
     }
 
-    /// Returns the position, which it adds if there is none. A stale one fails the next request.
+    /// Fetches the position, and creates it first if there is none. A stale result is harmless,
+    /// because the next request then fails its version check.
     pub(super) fn fetch(&mut self, session: &mut Session) -> Result<FollowPosition, Failure> {
         let (name, prefix) = (&self.import.file, &self.prefix);
         let sql = format!(
@@ -97,7 +107,9 @@ impl<'i> StoredPosition<'i> {
         PositionChange { stored: self, position_at, sent_version: String::new() }
     }
 
-    /// Finds the file under another name of this box, which a container gets at each start.
+    /// Looks for this file's position under an earlier name of this host, because a container gets
+    /// a new host name at each start. Returns the source if path, inode and content all match.
+    /// Fails if only the content matches.
     fn earlier_source(
         &self,
         rows: &[[String; 3]],
@@ -128,6 +140,7 @@ impl<'i> StoredPosition<'i> {
         )))
     }
 
+    /// Creates a position at line 1 that excludes the existing rotated files, and tells the user.
     fn add(&self, session: &mut Session, family: &[FolderFile]) -> Result<(), Failure> {
         let rotated = family.iter().filter(|file| file.role != RotationRole::Live);
         let since = rotated.map(|file| file.modified).max();
@@ -183,7 +196,8 @@ impl ProgressRecord for PositionChange<'_, '_> {
     }
 }
 
-/// Those of `tables` that have a position. It serves only warnings, so a failure gives none.
+/// Returns those of `tables` for which `import --follow` has stored a position. The result is used
+/// only for warnings, so it is simply empty if the query fails.
 pub(in crate::client) fn followed_tables<'t>(
     session: &mut Session,
     tables: &'t [String],
@@ -200,13 +214,15 @@ fn key_prefix(table: &str) -> String {
     format!("follow {} ", utf8_percent_encode(&table.to_ascii_lowercase(), ESCAPED))
 }
 
-/// It has no quote of SQL. It has no semicolon either, so `history` sees one statement.
+/// Serialises the position for use in a SQL string literal. Single quotes are escaped, and so are
+/// semicolons, so that `history` sees one statement.
 fn to_json(position: &FollowPosition) -> String {
     let json = serde_json::to_string(position).expect("it has only numbers and text");
     json.replace('\'', "\\u0027").replace(';', "\\u003b")
 }
 
-/// Boxes often keep the host name of their image, so a digest of the machine's id is added.
+/// Returns the default source, `HOST-DIGEST:PATH`. The digest of the machine id is included because
+/// hosts often keep the host name of their disk image.
 fn own_source(path: &Path) -> io::Result<String> {
     let path =
         fs::canonicalize(folder::folder_of(path))?.join(path.file_name().unwrap_or_default());
