@@ -1,7 +1,8 @@
 //! Parses and prints durations in Go's notation: `300ms`, `1m30s`, `-2h45m`, `0`.
 //!
 //! Flags, options, settings, files and parameters all share this code, so they accept the same
-//! syntax. It adds the unit `d` of 24 hours, which [`print()`] never uses. Nothing here reads a clock.
+//! syntax. In addition to Go's units, the parser accepts `d` for 24 hours, which [`print()`] never
+//! uses. Nothing here reads a clock.
 
 use std::fmt;
 use std::str::FromStr;
@@ -93,7 +94,8 @@ pub(crate) fn positive(text: &str) -> Option<Duration> {
     text.trim().parse::<Span>().ok()?.if_positive()
 }
 
-/// Rewrites a duration that has days, because a node of release 0.5.0 would refuse it.
+/// If a duration uses the unit `d`, rewrites it without that unit, because a node of release 0.5.0
+/// would reject it. Returns `None` otherwise.
 pub(crate) fn without_days(text: &str) -> Option<String> {
     let span: Span = text.trim().parse().ok()?;
     text.contains('d').then(|| span.to_string())
@@ -108,7 +110,8 @@ pub(crate) fn print_days(length: Duration) -> String {
 /// Prints a duration for people, rounded to one unit: `30 days`, `1 hour`, `80 minutes`.
 pub(crate) fn in_words(length: Duration) -> String {
     let rounded = |unit: u128| (length.as_millis() + unit / 2) / unit;
-    // Between one unit and two, rounding would be off by up to a third.
+    // Skip a unit if the value is between one and two of it, because rounding would be off by up to
+    // a third.
     let fits = |(_, unit): &(&str, u128)| matches!(rounded(unit / 10), 10 | 20..);
     let units = [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000)];
     let (name, unit) = units.into_iter().find(fits).unwrap_or(("second", 1_000));
@@ -116,7 +119,7 @@ pub(crate) fn in_words(length: Duration) -> String {
     format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Reads one number with its unit, as in `1.5h`, and returns what follows it.
+/// Parses one number with its unit, as in `1.5h`. Returns its nanoseconds and the remaining text.
 fn take_term(text: &str) -> Result<(i128, &str), InvalidDuration> {
     let (whole, rest) = take_digits(text);
     let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), take_digits);

@@ -1,16 +1,16 @@
 //! The fuzz targets for all parsers of external input. Built only for fuzzing and tests.
 //!
-//! Parsers are private, so each folder has its targets in its own `fuzz.rs`. A target accepts any
-//! bytes and panics if an invariant fails: parsed values must round-trip, and splitting the input
-//! must not change the result. `scripts/fuzz` generates inputs. The most useful ones, and those
-//! that found a bug, are kept in `tests/fuzz/corpus` and replayed by `cargo test`.
+//! Parsers are private, so each subsystem has its targets in its own `fuzz.rs`. A target accepts
+//! any bytes and panics if an invariant fails: parsed values must round-trip, and splitting the
+//! input must not change the result. `scripts/fuzz` generates inputs. The most useful ones, and
+//! those that found a bug, are kept in `tests/fuzz/corpus` and replayed by `cargo test`.
 
 use crate::{api, auth, backup, command, db, http, node, raft, storage, transport};
 
 /// A fuzz target. It accepts any bytes, and a panic indicates a bug.
 pub type Target = fn(&[u8]);
 
-/// All targets by name. Each has a corpus folder of the same name.
+/// All targets by name. Each has a corpus directory of the same name.
 pub const TARGETS: [(&str, Target); 17] = [
     ("catalogue", backup::fuzz::catalogue),
     ("configuration", backup::fuzz::configuration),

@@ -1,7 +1,7 @@
-//! What all HTTP clients share: their settings, and how they connect.
+//! The settings and the connection code that all outgoing HTTP clients share, on top of ureq.
 //!
-//! [`CoalescingSocket`] lies below ureq and TLS. It sends the head and a small body of a request in
-//! one packet.
+//! [`CoalescingSocket`] is a transport below ureq and TLS. It sends the head and a small body of a
+//! request in one packet.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -25,11 +25,11 @@ use crate::auth::Credentials;
 use crate::os::{self, SendWindow, SpinWait};
 use crate::{proxy, tls};
 
-/// The stack of a thread that resolves a name.
+/// The stack size of a thread that resolves a name.
 const STACK_BYTES: usize = 512 << 10;
 
-/// Most bytes that wait for the rest of their request. Beyond this, copying costs more than a
-/// second packet.
+/// The most bytes that are held back to be sent with the rest of their request. Beyond this,
+/// copying costs more than a second packet.
 const UNSENT_BYTES_MAX: usize = 16 << 10;
 
 /// Size limit for a response head, and the size of the input buffer. The buffer must not be larger:
@@ -51,7 +51,7 @@ pub(crate) fn config() -> ConfigBuilder<AgentScope> {
         .proxy(None)
 }
 
-/// The settings for one connection to another node. They add no header.
+/// The settings for a single connection to another node. They add no automatic headers.
 pub(crate) fn node_config() -> ConfigBuilder<AgentScope> {
     config()
         .user_agent(AutoHeaderValue::None)
@@ -61,7 +61,7 @@ pub(crate) fn node_config() -> ConfigBuilder<AgentScope> {
         .max_idle_connections_per_host(1)
 }
 
-/// Creates a client for http and https. Fails if a file of `trust` is unusable.
+/// Creates a client for http and https. Fails if a file in `trust` is unusable.
 pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, tls::Unusable> {
     Ok(agent_with(config, tls::Layer::new(trust)?))
 }
@@ -75,7 +75,8 @@ pub(crate) fn web_url(text: &str) -> Option<Uri> {
     text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))
 }
 
-/// Adds the header for a URL with a user. ureq would not decode `%40` in a password.
+/// Adds an `Authorization` header if the URL contains a user. This is not left to ureq, which would
+/// not decode `%40` in a password.
 pub(crate) fn log_in<B>(request: RequestBuilder<B>, url: &Uri) -> RequestBuilder<B> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     let Some((user, _)) = authority.rsplit_once('@') else { return request };
@@ -93,7 +94,8 @@ pub(crate) fn connector(layer: tls::Layer) -> impl Connector {
         .chain(layer)
 }
 
-/// Resolves `host:port`. A name needs a thread, because the system resolver takes no timeout.
+/// Resolves `host:port` within `wait_max`. A name is resolved on a separate thread, because the
+/// system resolver has no timeout parameter.
 pub(crate) fn resolve(address: &str, wait_max: Duration) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -124,15 +126,15 @@ pub(crate) fn dial(
     Ok(stream)
 }
 
-/// One connection.
+/// A TCP transport for ureq that combines small writes.
 #[derive(Debug)]
 pub(crate) struct CoalescingSocket {
     pub(crate) stream: Arc<TcpStream>,
     buffers: LazyBuffers,
-    /// Output that leaves before the next read. ureq writes head and body separately, and each
-    /// write would wake the peer.
+    /// Buffered output, which is sent before the next read. ureq writes the head and the body
+    /// separately, and each write would wake the peer.
     unsent: Vec<u8>,
-    /// The timeouts that are set on the socket. Setting one is a system call.
+    /// The timeouts currently set on the socket, cached because setting one is a system call.
     read_timeout: Option<Duration>,
     write_timeout: Option<Duration>,
     spin: SpinWait,
@@ -163,7 +165,8 @@ impl CoalescingSocket {
 
 impl Drop for CoalescingSocket {
     fn drop(&mut self) {
-        // No read follows a TLS alert, and the alert tells the peer why the handshake failed.
+        // Send what is left, because no read follows a TLS alert, and the alert tells the peer why
+        // the handshake failed.
         if !self.unsent.is_empty() {
             let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
             rustix::net::send(&*self.stream, &self.unsent, flags).ok();

@@ -1,10 +1,11 @@
-//! Chooses an HTTP proxy from the usual environment variables.
+//! Chooses the HTTP proxy for outgoing requests from the usual environment variables.
 //!
 //! `HTTP_PROXY` applies to http and `HTTPS_PROXY` to https, each also in lower case. Hosts in
 //! `NO_PROXY` and loopback addresses are reached directly.
 //!
-//! https uses CONNECT, which most proxies allow only to port 443. So http sends the proxy the
-//! request with an absolute URL (RFC 9112, section 3.2.2), which ureq cannot do by itself.
+//! https is tunnelled with CONNECT. Most proxies allow CONNECT only to port 443, so an http request
+//! is instead sent to the proxy with an absolute URL (RFC 9112, section 3.2.2). ureq cannot do that
+//! by itself, so `Forwarding` rewrites the request.
 
 use std::net::IpAddr;
 use std::{env, fmt};
@@ -139,7 +140,7 @@ impl Transport for Forwarded {
 }
 
 fn read(name: &str) -> Option<String> {
-    // Web servers hand a request's header `Proxy` to CGI programs as HTTP_PROXY.
+    // Ignore HTTP_PROXY under CGI, because web servers set it from the request's `Proxy` header.
     let is_cgi = name == "HTTP_PROXY" && env::var_os("REQUEST_METHOD").is_some();
     if !is_cgi && let Some(value) = non_empty_variable(name) {
         return Some(value);
@@ -160,7 +161,7 @@ fn is_local(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Whether a list such as `db.example,.lan,10.0.0.0/8` holds this host.
+/// Whether a `NO_PROXY` list such as `db.example,.lan,10.0.0.0/8` includes this host.
 fn is_excepted(host: &str, port: u16, list: &str) -> bool {
     list.split(',').map(|entry| entry.trim().to_ascii_lowercase()).any(|entry| {
         let (name, wanted) = match entry.rsplit_once(':') {
@@ -181,7 +182,7 @@ fn is_excepted(host: &str, port: u16, list: &str) -> bool {
     })
 }
 
-/// Whether an address is one of a network such as `10.0.0.0/8`.
+/// Whether an IP address is inside a network such as `10.0.0.0/8`.
 fn is_within(host: &str, network: &str) -> bool {
     let Some((base, length)) = network.split_once('/') else { return false };
     let (Ok(host), Ok(base), Ok(length)) = (host.parse(), base.parse(), length.parse::<u32>())

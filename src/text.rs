@@ -20,28 +20,30 @@ const START_BYTES: usize = 4;
 /// Minimum output buffer size. Characters may grow in UTF-8 and must not be split.
 const OUTPUT_BYTES_MIN: usize = 16;
 
-/// The name of a byte order, and the function that reads a code unit in it.
+/// The name of a UTF-16 byte order, and the function that reads a code unit in that order.
 type Utf16 = (&'static str, fn([u8; 2]) -> u16);
 
 const UTF_16LE: Utf16 = ("UTF-16LE", u16::from_le_bytes);
 const UTF_16BE: Utf16 = ("UTF-16BE", u16::from_be_bytes);
 
-/// Takes input, an empty output buffer, and whether the input ends here. Returns the number of
-/// bytes that it consumed, or `None` if they are malformed.
+/// A decoding function. Its arguments are the input, an empty output buffer, and whether the input
+/// ends here. It returns the number of bytes consumed, or `None` if the input is malformed.
 ///
-/// Only [`Utf8::of`] uses `encoding_rs`. This keeps 160 kB of its tables out of the server.
+/// Only [`Utf8::of`] uses `encoding_rs`, which keeps 160 kB of that crate's tables out of the
+/// server.
 type Decoder = Box<dyn FnMut(&[u8], &mut Vec<u8>, bool) -> Option<usize> + Send + Sync>;
 
 /// The BOMs and their encodings. UTF-8 needs no decoder.
 const BOMS: &[(&[u8], Option<Utf16>)] =
     &[(b"\xef\xbb\xbf", None), (b"\xff\xfe", Some(UTF_16LE)), (b"\xfe\xff", Some(UTF_16BE))];
 
-/// Stands for the contents of a small file, to notice an edit. Its time may be too coarse for that.
+/// A hash of a small file's contents, used to detect an edit. The modification time may be too
+/// coarse for that.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FileDigest([u8; 32]);
 
 impl FileDigest {
-    /// `None` unless it is a regular file that can be read.
+    /// Hashes the file. Returns `None` unless it is a readable regular file.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         if !path.is_file() {
             return None;
@@ -195,7 +197,8 @@ fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
     })
 }
 
-/// Reads the bytes that tell the encoding. A short line is enough, as a pipe may pause after it.
+/// Reads the first bytes, which determine the encoding. Stops early after a short line, because a
+/// pipe may pause there.
 fn read_start(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     let (mut start, mut length) = ([0; START_BYTES], 0);
     while length < START_BYTES
@@ -214,7 +217,7 @@ pub fn read(path: &Path) -> io::Result<String> {
     io::read_to_string(Utf8::new(File::open(path)?))
 }
 
-/// Escapes the characters that match `is_one`.
+/// Escapes the characters for which `needs_escape` returns true.
 pub(crate) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(is_one) {
         return text;

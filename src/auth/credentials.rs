@@ -1,10 +1,14 @@
-//! Parses the `Authorization` header: Basic (RFC 7617) or Bearer (RFC 6750).
+//! Parses the `Authorization` header: Basic (RFC 7617), Bearer (RFC 6750), or our own scheme
+//! Voucher.
 //!
-//! Name and password are bytes, because clients may send invalid UTF-8. Such a name matches no
-//! user. The name ends at the first colon. A bearer token is a password without a name.
+//! The name and the password are bytes, because clients may send invalid UTF-8. Such a name matches
+//! no user. The name ends at the first colon. A bearer token is represented as a password without a
+//! name.
 //!
-//! With a voucher, a node says that a client of its Unix socket is a user. Its proof derives from
-//! that user's entry in the users file, so a leader with the same entry can check it.
+//! A node sends a *voucher* to assert that a client of its Unix socket is a certain user. In place
+//! of the password, a voucher has a proof that is derived from that user's entry in the users file,
+//! so a leader with the same entry can verify it. A voucher is represented by a name that ends in a
+//! colon.
 
 use std::fmt;
 
@@ -50,13 +54,14 @@ impl Credentials {
         }
     }
 
-    /// The name and the proof of a voucher. No other name can end with a colon.
+    /// Returns the user name and the proof if this is a voucher. The trailing colon identifies a
+    /// voucher, because no other parsed name can contain a colon.
     pub(super) fn voucher(&self) -> Option<(&[u8], &[u8])> {
         let Self::Basic { name, password } = self else { return None };
         Some((name.strip_suffix(b":")?, password))
     }
 
-    /// Whether a header's value is a voucher, which only a node may make.
+    /// Whether a header value is a voucher, which only a node may create.
     pub(crate) fn is_voucher(value: &str) -> bool {
         value.trim().get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("voucher"))
     }
@@ -78,7 +83,7 @@ impl Credentials {
         }
     }
 
-    /// Reads a token that is `user:password`, or the base64 of that.
+    /// Parses a bearer token that contains a login: `user:password`, or the base64 of that.
     pub(super) fn in_token(token: &[u8]) -> Self {
         if token.contains(&b':') { Self::split(token) } else { Self::decode(token) }
     }

@@ -1,7 +1,7 @@
-//! Why a request got the status 401, in a header that older clients ignore.
+//! Reports why a request got the status 401, in a response header that older clients ignore.
 //!
-//! Only a caller with the right password learns anything about a user. An unknown name and a wrong
-//! password get the same value.
+//! Only a caller with the correct password learns anything about a user. An unknown name and a
+//! wrong password produce the same value.
 
 use super::permission::{Needed, Permissions};
 
@@ -10,12 +10,13 @@ use super::permission::{Needed, Permissions};
 pub(crate) enum Denial {
     /// The name or the password is missing or wrong.
     Login,
-    /// The password is right. Both lists of permissions have commas.
+    /// The password is correct, but permissions are missing. Both fields are comma-separated lists
+    /// of permission names.
     Permission { lacks: String, has: String },
 }
 
 impl Denial {
-    /// Holds `login`, or `lacks=backup; has=execute,query`.
+    /// The header's name. Its value is `login`, or has the form `lacks=backup; has=execute,query`.
     pub(crate) const HEADER: &str = "X-QUORLITE-DENIED";
 
     pub(super) fn of(own: Permissions, everybody: Permissions, needed: Needed<'_>) -> Self {

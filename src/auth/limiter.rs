@@ -1,7 +1,8 @@
-//! Limits concurrent password checks: one per address, and a few hashes overall.
+//! Limits concurrent password checks, so that guessing cannot exhaust the CPU: one check per client
+//! address, and a few hash computations overall.
 //!
-//! Hashing is CPU-intensive. An address holds or waits for at most one hashing slot, which leaves
-//! the rest to others. Its next attempt starts only once the previous result is known.
+//! An address holds or waits for at most one hashing slot, which leaves the remaining slots to
+//! other addresses. Its next attempt starts only once the previous result is known.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +17,7 @@ use crate::os;
 /// Limit on concurrent hashes. Each takes a CPU core and, by default, 19 MiB.
 const HASHES_MAX: usize = 2;
 
-/// Timeout for the address's turn, and again for a hashing slot.
+/// The longest wait for an address's lock, and separately for a hashing slot.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The per-address locks and the hashing slots.
@@ -105,7 +106,7 @@ impl ChannelSemaphore {
     }
 
     fn release(&self) {
-        // Remove the message that `enter` sent.
+        // Remove the message that `acquire` sent.
         self.1.try_recv().ok();
     }
 }

@@ -1,19 +1,22 @@
-//! Authentication and authorization.
+//! Authentication and authorisation of requests. The API calls `Users` to check each request's
+//! credentials against the permissions that it needs.
 //!
-//! The users file has rqlite's format: an array of `{"username": .., "password": .., "perms":
-//! [..]}`, where the user `*` applies to everyone. A file with any error is rejected as a whole,
-//! both at startup and on reload.
+//! Users come from two sources: the node's users file, and *records* in the cluster state (the
+//! replicated map of users and settings), which override the file by name. The users file has
+//! rqlite's format: an array of `{"username": .., "password": .., "perms": [..]}`, where the user
+//! `*` applies to everyone. A file with any error is rejected as a whole, both at startup and on
+//! reload.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `permission` | permissions and their rqlite names |
 //! | `users_file` | parses and validates the users file |
-//! | `record` | a user as the cluster keeps it, and its changes |
+//! | `record` | a user as stored in the cluster state, and changes to it |
 //! | `sources` | combines the file with the cluster's users |
-//! | `restored` | the users at an encrypted backup target, and their restore |
+//! | `restored` | exports users to an encrypted backup target, and restores them |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
-//! | `denial` | tells a refused client why |
+//! | `denial` | reports to a client why it was refused |
 //! | `limiter` | limits concurrent password checks |
 //! | `throttle` | delays responses to wrong passwords |
 //! | `users` | checks requests and reloads the file; caches verified passwords |
@@ -23,9 +26,9 @@
 //! * Timing does not reveal whether a user exists, if all hashes in the file cost the same.
 //! * Attempts from one address are checked against the file one at a time. Sending them in parallel
 //!   does not raise the long-term rate of those checks.
-//! * A cached password is accepted at once. Any other waits behind attempts from the same address,
-//!   and is rejected unchecked while that address is blocked. Other addresses delay it only by
-//!   competing for hashing slots.
+//! * A cached password is accepted immediately. Any other password waits behind attempts from the
+//!   same address, and is rejected unchecked while that address is blocked. Other addresses delay
+//!   it only by competing for hashing slots.
 //!
 //! Guesses at a cached password are therefore not slowed: anything but an immediate success means
 //! "wrong". A right guess looks like an honest client at the same address, so slowing it would let

@@ -1,5 +1,8 @@
-//! Stored passwords: plain text, argon2id or bcrypt, distinguished by prefix. The cluster keeps
-//! no plain text, and a random password as its SHA-256.
+//! Hashes, parses and verifies stored passwords.
+//!
+//! The users file holds plain text, argon2id or bcrypt, distinguished by prefix. The cluster state
+//! never holds plain text: a password that a user chose is stored as a slow hash, and a randomly
+//! generated one as its SHA-256.
 //!
 //! The cost parameters of a stored hash are limited, because every check pays that cost.
 
@@ -31,10 +34,11 @@ const BCRYPT_BYTES_MAX: usize = 71;
 
 const SALT_BYTES: usize = 16;
 
-/// Argon2 memory in KiB that the smallest budget has to spare.
+/// The Argon2 memory, in KiB, that is available even under the smallest memory budget.
 const SMALL_ARGON2_KIB: u32 = 512;
 
-/// Begins the hash of a random password. In a users file, such a text is a plain password.
+/// The prefix of a random password's hash in the cluster state. In a users file, a text with this
+/// prefix is a plain password.
 const RANDOM_PREFIX: &str = "$sha256$";
 
 /// A password hashing algorithm.
@@ -70,19 +74,21 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
     }
 }
 
-/// Hashes a password for the cluster, so that a member with any memory budget can check it.
+/// Hashes a user-chosen password for the cluster state, with parameters that a member with any
+/// memory budget can verify.
 pub(crate) fn hash_chosen(password: &str) -> Result<String, HashError> {
     if password.is_empty() {
         return Err(HashError("an empty password lets everybody in: give one"));
     }
-    // Bcrypt refuses a long password.
+    // Fall back to a small Argon2 hash, because bcrypt rejects long passwords.
     hash(password, Scheme::Bcrypt).or_else(|_| {
         let params = Params::new(SMALL_ARGON2_KIB, ARGON2_PASSES_MAX, 1, None);
         argon2id_text(params.expect("they are within the limits"), password)
     })
 }
 
-/// A secret of 128 random bits. Nobody can guess it, so a fast hash is enough.
+/// A newly generated secret of 128 random bits, and its hash. Such a secret cannot be guessed, so a
+/// fast hash is enough.
 pub(crate) struct NewSecret {
     pub(crate) text: String,
     pub(crate) hash: String,
@@ -174,7 +180,7 @@ impl StoredPassword {
         Ok(Self::Plain(text.into()))
     }
 
-    /// Reads a hash of the cluster state.
+    /// Parses a hash from the cluster state. Returns `None` if it is invalid or plain text.
     pub(super) fn of_record(text: &str) -> Option<Self> {
         match text.strip_prefix(RANDOM_PREFIX) {
             Some(digits) => hex::sha256(digits).map(Self::Sha256),
@@ -182,6 +188,7 @@ impl StoredPassword {
         }
     }
 
+    /// Formats the password for the cluster state. A plain password is hashed, which is slow.
     pub(super) fn to_record(&self) -> Result<String, HashError> {
         let encode = |bytes: &[u8]| base64::Engine::encode(&BASE_64, bytes);
         Ok(match self {
@@ -198,7 +205,8 @@ impl StoredPassword {
         self.memory_bytes() <= u64::from(SMALL_ARGON2_KIB) << 10
     }
 
-    /// What only a reader of the stored password can know.
+    /// A digest that only someone who can read the stored password can compute. A node uses it in a
+    /// voucher to assert a user's identity to another node.
     pub(super) fn proof(&self) -> String {
         let stored = match self {
             Self::Plain(text) => text.as_bytes().to_vec(),

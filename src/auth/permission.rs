@@ -1,4 +1,10 @@
-//! Permissions, with rqlite's names.
+//! Permissions, sets of them, and the requirements that operations have. The names are rqlite's,
+//! with a few additions.
+//!
+//! The public enum `Permission` is released, so it cannot get new variants. Permissions that were
+//! added later, such as `settings` and `kill`, exist only as names in `EXTRA_PERMISSIONS` and as
+//! bits in `Permissions`. An operation requires one of them through a sentinel `Needed` constant,
+//! such as `SETTINGS`, which is recognised by comparing its value.
 
 use Permission::{
     All, Backup, Execute, Join, JoinReadOnly, JoinReadReplica, LeaderOps, Load, Query, Ready,
@@ -22,7 +28,7 @@ pub enum Permission {
     Snapshot,
     /// Remove members from the cluster.
     Remove,
-    /// Hand over leadership.
+    /// Transfer leadership.
     LeaderOps,
     /// Read the node's status and metrics.
     Status,
@@ -96,7 +102,7 @@ pub enum Needed<'p> {
 }
 
 /// The permission to change users, backup targets and named settings. The released [`Permission`]
-/// can get no variant, so this value stands for "`all` or `settings`".
+/// cannot get a new variant, so this value stands for "`all` or `settings`".
 pub(crate) const SETTINGS: Needed<'static> = Needed::OneOf(&[All]);
 
 pub(crate) const SETTINGS_OR_BACKUP: Needed<'static> = Needed::OneOf(&[All, Backup]);
@@ -109,16 +115,18 @@ pub(crate) const PROMOTE: Needed<'static> = Needed::OneOf(&[Join, All]);
 /// Stands for "`remove` or `demote`".
 pub(crate) const DEMOTE: Needed<'static> = Needed::OneOf(&[Remove, All]);
 
-/// Stands for `cdc-hwm-update`, or a permission to join, which gives all data anyway.
+/// Stands for `cdc-hwm-update`, or a permission to join, which exposes all data anyway.
 pub(crate) const CDC: Needed<'static> = Needed::OneOf(&[Join, JoinReadOnly, JoinReadReplica, All]);
 
-/// Stands for `kill`: to see and end the work of others. It must differ from [`SETTINGS`].
+/// Stands for `kill`: listing and ending other users' work. `All` is repeated so that the value
+/// differs from [`SETTINGS`].
 pub(crate) const KILL: Needed<'static> = Needed::OneOf(&[All, All]);
 /// Stands for `kill`, or a permission with which a user can have work of their own.
 pub(crate) const OWN_WORK: Needed<'static> = Needed::OneOf(&[Query, Execute, Backup, Load, All]);
 
-/// The permissions without a variant, and what each satisfies. Only these values list `All`, which
-/// sets them apart from all others. Their bits follow those of the variants.
+/// The permissions that have no variant, each with the requirements that it satisfies. Only these
+/// requirements list `All`, which distinguishes them from ordinary ones. Their bits follow those of
+/// the variants.
 const FURTHER: [(&str, &[Needed<'static>]); 5] = [
     (SETTINGS_NAME, &[SETTINGS, SETTINGS_OR_BACKUP]),
     ("promote", &[PROMOTE]),
@@ -127,8 +135,8 @@ const FURTHER: [(&str, &[Needed<'static>]); 5] = [
     ("kill", &[KILL, OWN_WORK]),
 ];
 
-/// All permissions in the order in which advice prefers them. Those that expose no rows come first.
-/// `settings` is nearly `all`, because its holder can grant any permission.
+/// All permissions, in the order in which error messages suggest them. Those that expose no rows
+/// come first. `settings` is nearly `all`, because its holder can grant any permission.
 #[rustfmt::skip]
 const NARROWEST_FIRST: [&str; Permission::ALL.len() + FURTHER.len()] = [
     "ready", "ui", "status", "cdc-hwm-update", "kill", "snapshot", "leader-ops", "promote",
@@ -155,7 +163,7 @@ impl Permissions {
         self.0 |= permission.bit();
     }
 
-    /// The set of the one permission with this name.
+    /// Returns the set that contains only the permission with this name.
     pub(super) fn named(name: &str) -> Option<Self> {
         let further = FURTHER.iter().position(|it| it.0 == name).map(further_bit);
         Permission::named(name).map(Permission::bit).or(further).map(Self)
@@ -177,8 +185,8 @@ impl Permissions {
         Self(self.0 | others.0)
     }
 
-    /// The fewest permissions with which this set would satisfy `needed`. Of several that would
-    /// do, it names the one that gives the least access.
+    /// Returns the fewest permissions that must be added for this set to satisfy `needed`. Among
+    /// alternatives, it picks the one that grants the least access.
     pub(super) fn lacking(self, needed: Needed<'_>) -> Vec<&'static str> {
         let rank = |name: &&str| NARROWEST_FIRST.iter().position(|listed| listed == name);
         match needed {

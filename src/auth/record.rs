@@ -1,7 +1,9 @@
-//! A user as the cluster keeps it, and the changes of such users. No I/O.
+//! A user's *record* in the cluster state (the replicated map of users and settings), and the
+//! changes that `quorlite users` makes to records. This module does no I/O.
 //!
-//! A name with a record is the cluster's, whatever a box's file says. A removed user keeps a
-//! record, so that no file brings the user back.
+//! A record overrides any entry of the same name in a node's users file. A removed user keeps a
+//! record as a tombstone, so that no file can bring the user back. A change is refused if it would
+//! remove the last administrator.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,8 @@ use super::users_file::{EVERYBODY, UsersFile};
 use crate::settings::{ClusterState, Record};
 use crate::util::hex;
 
-/// Each write records the name of its user. This is enough for an address of e-mail.
+/// The limit for a user name, which is recorded with each write. It is enough for an e-mail
+/// address.
 const NAME_BYTES_MAX: usize = 128;
 
 /// The records by name.
@@ -23,7 +26,7 @@ pub(super) type ClusterUsers = BTreeMap<String, ClusterUser>;
 #[serde(default)]
 pub(crate) struct ClusterUser {
     pub(super) is_removed: bool,
-    /// A hash. It is empty for `*`.
+    /// The password's hash. It is empty for `*`.
     pub(super) password: String,
     pub(super) perms: Vec<String>,
     /// The SHA-256 of each token in hex digits, the newest last.
@@ -83,14 +86,15 @@ impl ClusterUser {
         Self { is_removed: true, ..Self::default() }
     }
 
-    /// Sets the hash of a user who has a record. A removed user stays removed.
+    /// Sets the password hash of a user who has a record. A removed user stays removed.
     pub(crate) fn replace_password(state: &mut ClusterState, name: &str, hash: &str) {
         if let Some(user) = state.get::<Self>(name).filter(|user| !user.is_removed) {
             state.put(name, &Self { password: hash.to_owned(), ..user });
         }
     }
 
-    /// An entry of a file as a record. Hashing a plain password is slow.
+    /// Converts a user's entry in the file to a record, or returns `None` if there is no entry.
+    /// This is slow if a plain password must be hashed.
     pub(super) fn of_file(file: &UsersFile, name: &str) -> Result<Option<Self>, UserError> {
         let Some(permissions) = file.permissions_of(name) else { return Ok(None) };
         let password = file.find(name.as_bytes()).map(|(_, user)| user.password.to_record());
@@ -131,7 +135,8 @@ impl UserChange {
         }
     }
 
-    /// `of_file` is the user's entry in `file`, if this change needs it.
+    /// Applies this change to `state`. `file_entry` is the user's entry in `file` as a record, if
+    /// this change needs it.
     pub(super) fn apply(
         &self,
         name: &str,
@@ -197,6 +202,7 @@ fn checked_hash(hash: &str) -> Result<String, UserError> {
     if is_small { Ok(hash.to_owned()) } else { Err(UserError::BadHash) }
 }
 
+/// Fails if a change leaves no user who can change the settings, although there was one before.
 pub(super) fn check_administrator(
     name: &str,
     before: &UsersFile,
@@ -209,14 +215,16 @@ pub(super) fn check_administrator(
     Ok(())
 }
 
-/// The users of a box's file, on their way into the cluster. It holds only hashes.
+/// The users of a node's file, prepared for import into the cluster state. It contains only hashes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct UsersImport(ClusterUsers);
 
 impl UsersImport {
-    /// `known` are the records that agree with the file. A new hash would not equal theirs.
+    /// Converts the users of `file`. `known` are the existing records that agree with the file.
+    /// They are reused, because a newly salted hash would not equal theirs.
     pub(super) fn of(file: &UsersFile, known: &ClusterUsers) -> Result<Self, UserError> {
-        // A file without `*` closes its node, so its import closes nodes without a file too.
+        // A file without `*` requires a login, so its import must also require one on nodes without
+        // a file.
         let everybody = known.get(EVERYBODY).cloned().unwrap_or_else(ClusterUser::removed);
         let mut all = ClusterUsers::from([(EVERYBODY.to_owned(), everybody)]);
         for (name, _) in file.entries() {
@@ -229,8 +237,8 @@ impl UsersImport {
         Ok(Self(all))
     }
 
-    /// Says for each name what has become of it. An old file must not undo a command, so the
-    /// cluster's records stay.
+    /// Adds the users to `state`, and returns each name with its outcome. Existing records are
+    /// kept, because an outdated file must not undo a command.
     pub(crate) fn add_to(
         &self,
         state: &mut ClusterState,

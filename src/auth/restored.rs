@@ -1,4 +1,9 @@
-//! The users on their way to an encrypted target, and from there into a new cluster.
+//! Exports users to an encrypted backup target, and restores them from there into a new cluster.
+//!
+//! A target stores the cluster's user records and, separately, the users from the node's users
+//! file. A restore adds both to the new cluster as records, which override its file. It must not
+//! lock out the new cluster's own administrators and nodes, or bring back a user whom the operator
+//! has deleted from the file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +24,13 @@ use crate::settings::ClusterState;
 type StoredUsers = BTreeMap<String, Value>;
 
 impl Users {
-    /// Changes when the file is read again.
+    /// Returns a value that changes whenever the users file is reloaded.
     pub(crate) fn file_version(&self) -> Duration {
         os::lock(&self.sources).loaded
     }
 
-    /// The users of the file. Each plain password takes a slow hash.
+    /// Returns the file's users as records to store at a target. Each plain password costs a slow
+    /// hash.
     pub(crate) fn stored_file_users(&self) -> StoredUsers {
         let (file, mut all) = (self.file(), StoredUsers::new());
         for (name, _) in file.entries().filter(|(name, _)| *name != EVERYBODY) {
@@ -33,8 +39,9 @@ impl Users {
                 Err(why) => log::warn!("the backups do not hold the user {name:?}: {why}"),
             }
         }
-        // A node without a file would be open. It is closed only if somebody can still manage it,
-        // and the passwords of `init` are lost with its boxes.
+        // A node without a file allows everything. Store a record for `*` to prevent that only if
+        // an administrator would remain, because the passwords that `init` generated are lost with
+        // their hosts.
         let has_administrator =
             file.entries().any(|(name, granted)| name != EVERYBODY && granted.cover(SETTINGS));
         if self.has_written_file() && has_administrator {
@@ -43,8 +50,9 @@ impl Users {
         all
     }
 
-    /// Adds the users of a lost cluster, and returns a line for each. This cluster keeps its own
-    /// records, and the new administrators and nodes of its file.
+    /// Adds the users of a lost cluster, and returns a line of report for each. `records` are its
+    /// records and `old_file_users` the users from its file. This cluster keeps its own records,
+    /// and the new administrators and node logins in its own file.
     pub(crate) fn restore(
         &self,
         records: &StoredUsers,
@@ -62,14 +70,16 @@ impl Users {
             if name == EVERYBODY && !is_record && self.has_file() {
                 continue;
             }
-            // The owner may have deleted the user from the file, and that must last.
+            // The operator may have deleted the user from the file, and a restore must not undo
+            // that.
             if own.is_none() && !is_record && self.has_written_file() {
                 lines.push(format!(
                     "user {name:?}: left out, because this node's -auth file lacks it"
                 ));
                 continue;
             }
-            // A record has replaced the old entry, and so it replaces the same entry here.
+            // If a record had overridden the old file's entry, it also overrides an entry here that
+            // has the same password.
             let is_needed = own.is_some_and(|it| {
                 (it.permissions.cover(SETTINGS) || it.permissions.cover(JOINS))
                     && !(is_record && had_password(of_old_file.get(name), &it.password))
@@ -103,8 +113,9 @@ impl Users {
     }
 }
 
-/// What comes back of a file's user `*`. Its record will override each later file, so the owner
-/// could not close the data by editing that file.
+/// Reduces the file's user `*` to the permissions for health checks. The restored record will
+/// override every later file, so the operator could not otherwise revoke access to the data by
+/// editing the file.
 fn health_checks_of(file: &UsersFile) -> ClusterUser {
     let everybody = ClusterUser::of_file(file, EVERYBODY).ok().flatten();
     let mut everybody = everybody.unwrap_or_default();

@@ -1,7 +1,11 @@
-//! Combines the box's file with the cluster's records into the users that are in effect.
+//! Combines the node's users file with the user records in the cluster state into the users that
+//! are in effect.
 //!
-//! A node without a file acts as if its file gave everything to `*`. So the first user locks nobody
-//! out, and a record for `*` closes the node.
+//! A record overrides the file's entry of the same name. The combination is rebuilt when the file
+//! is reloaded, and on the first access after the records have changed.
+//!
+//! A node without a file behaves as if its file granted everything to `*`. Adding the first user
+//! therefore locks no client out, and it takes a record for `*` to make the node require a login.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
@@ -27,10 +31,11 @@ pub(super) struct UserSources {
     /// Unix time at which `file` was read.
     pub(super) loaded: Duration,
     cluster: SharedClusterState,
-    /// The state that `records` are from.
+    /// The version of the cluster state from which `records` were taken.
     seen: Arc<ClusterState>,
     records: ClusterUsers,
-    /// The names whose entry in the file was edited after their record, and differs from it.
+    /// The users whose entry in the file was edited after their record was created, and differs
+    /// from the record.
     ignored_edits: BTreeSet<String>,
 }
 
@@ -42,13 +47,14 @@ impl UserSources {
 }
 
 impl Users {
-    /// Lets the cluster's users count from now on.
+    /// Includes the users of this cluster state from now on.
     pub(crate) fn follow(&self, cluster: SharedClusterState) {
         os::lock(&self.sources).cluster = cluster;
         self.in_effect();
     }
 
-    /// The users as of the last entry that this node has applied, or has started with.
+    /// Returns the users as of the last entry that this node has applied, or that was in its log at
+    /// startup.
     pub(super) fn in_effect(&self) -> Arc<LoadedUsers> {
         let _sources = self.current_sources();
         Arc::clone(&os::lock(&self.current))
@@ -74,7 +80,7 @@ impl Users {
         self.in_effect();
         let (old, mut edited) = (self.file(), os::lock(&self.sources).records.clone());
         edited.retain(|name, _| !file.has_same(name, &old));
-        // This may take slow hashes, so it holds no lock that a login needs.
+        // This may compute slow hashes, so it runs without any lock that a login needs.
         let users = file.overridden_by(&edited);
         let ignored: Vec<_> = edited.iter().filter(|it| !agrees(it.0, &file, &users)).collect();
         let mut sources = os::lock(&self.sources);
@@ -98,8 +104,8 @@ impl Users {
         !os::lock(&self.sources).ignored_edits.is_empty()
     }
 
-    /// Whether a command has shut out a node that joins as this user of the file. It tries no slow
-    /// hash, because a report of health cannot wait for one.
+    /// Whether a record now rejects a node that joins with this user's login from the file. Slow
+    /// hashes are not verified, because a health report cannot wait for them.
     pub(crate) fn refuses_join_of(&self, name: &str) -> bool {
         let (users, file) = (Arc::clone(&self.in_effect().users_file), self.file());
         let both = file.find(name.as_bytes()).zip(users.find(name.as_bytes()));
@@ -142,7 +148,8 @@ impl Users {
         !self.path.as_os_str().is_empty()
     }
 
-    /// False while the node is open: it has no file, and no command has restricted `*`.
+    /// Whether logins are enforced. They are not if the node has no file and no command has
+    /// restricted `*`.
     pub(crate) fn are_enforced(&self) -> bool {
         self.has_file() || self.is_of_cluster(EVERYBODY)
     }
@@ -151,7 +158,7 @@ impl Users {
         self.current_sources().records.contains_key(name)
     }
 
-    /// Whether the file or a record has this name, also as a removed one.
+    /// Whether the file or a record has this name, even as a removed user.
     pub(crate) fn knows(&self, name: &str) -> bool {
         self.is_of_cluster(name) || self.file().permissions_of(name).is_some()
     }
@@ -179,7 +186,8 @@ impl Users {
         UserList { users: rows.collect(), removed: removed.collect() }
     }
 
-    /// Otherwise the salt of a hash keeps [`Self::digests`] from confirming a guess.
+    /// Whether all passwords are plain text, in which case [`Self::digests`] could be used to
+    /// confirm a guess. The salt of any hashed password prevents that.
     pub(crate) fn has_only_plain_passwords(&self) -> bool {
         self.in_effect().users_file.decoy.as_ref().is_some_and(|it| it.scheme().is_none())
     }
@@ -202,7 +210,7 @@ impl Users {
         loaded.digests.get_or_init(compute).clone()
     }
 
-    /// The users of this box's file. Each plain password takes a slow hash.
+    /// Prepares the users of this node's file for import. Each plain password costs a slow hash.
     pub(crate) fn file_import(&self) -> Result<UsersImport, UserError> {
         let mut known: ClusterUsers = os::lock(&self.sources).cluster.get().all();
         if self.has_file() {
@@ -215,8 +223,8 @@ impl Users {
         }
     }
 
-    /// Does the slow work of a change, and returns the edit of the cluster state. A user of this
-    /// box's file keeps all that the change does not name.
+    /// Does the slow part of a change, and returns a function that applies it to the cluster state.
+    /// A user from this node's file keeps everything that the change does not affect.
     pub(crate) fn prepare(
         &self,
         name: &str,
@@ -232,7 +240,7 @@ impl Users {
     }
 }
 
-/// Whether the file says of this name what is in effect anyway.
+/// Whether the file's entry for this name matches the user that is in effect.
 fn agrees(name: &str, file: &UsersFile, in_effect: &UsersFile) -> bool {
     let both = file.find(name.as_bytes()).zip(in_effect.find(name.as_bytes()));
     file.permissions_of(name) == in_effect.permissions_of(name)
@@ -240,6 +248,8 @@ fn agrees(name: &str, file: &UsersFile, in_effect: &UsersFile) -> bool {
         && both.is_none_or(|((_, own), (_, user))| is_same(&own.password, &user.password))
 }
 
+/// Whether a password from the file is the one in effect. A plain password is verified against the
+/// hash in effect, unless that hash needs too much memory.
 pub(super) fn is_same(of_file: &StoredPassword, in_effect: &StoredPassword) -> bool {
     match of_file {
         StoredPassword::Plain(text) if in_effect.fits_any_budget() => {

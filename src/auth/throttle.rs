@@ -34,6 +34,7 @@ pub(super) struct LoginThrottle {
 #[derive(Clone, Copy, Debug)]
 struct Penalty {
     value: f64,
+    /// When `value` was last updated.
     at: Instant,
     /// When the last delayed response is due.
     answered_at: Instant,
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(throttle.blocked_for(one, now), Some(Duration::from_millis(1100)));
         assert_eq!(throttle.blocked_for(address("10.0.0.2"), now), None, "another one");
         assert_eq!(throttle.blocked_for(one, now + Duration::from_millis(1100)), None);
-        // In the long run one every two seconds, however many are sent.
+        // In the long run, one guess is checked every two seconds, however many are sent.
         let (mut looked_at, mut now) = (0, now);
         for _ in 0..600 {
             now += Duration::from_millis(100);

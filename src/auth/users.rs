@@ -1,8 +1,12 @@
-//! Checks requests against the current users, and reloads their file when it changes.
+//! `Users` checks the credentials and permissions of each request, and reloads the users file when
+//! it changes.
 //!
-//! A verified password is cached as a keyed digest while it stays in use. That saves a hash per
-//! request, and guesses from the same address cannot lock its user out. A reload evicts changed
-//! passwords. An invalid file leaves the previous users in force and is reported in [`State`].
+//! A verified password is cached as a keyed digest while it stays in use. The cache saves a slow
+//! hash per request, and prevents guesses from the same address from locking that user out. Any
+//! other password is checked under `auth::limiter`, and a wrong one is delayed by `auth::throttle`.
+//!
+//! A reload evicts changed passwords from the cache. An invalid file leaves the previous users in
+//! force and is reported in [`State`].
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -38,8 +42,8 @@ pub(crate) const CLOSED: &str =
 /// The read permission bits for group and others.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
-/// How long a verified password stays cached after its last use. Eight days lets a weekly job in
-/// even while its address is throttled.
+/// How long a verified password stays cached after its last use. With eight days, a weekly job can
+/// log in even while its address is throttled.
 const CACHED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
 /// The result of an authorization check.
@@ -51,8 +55,8 @@ pub enum Verdict {
     Refused,
     /// The check could not run. Holds a message for the client, which may retry.
     Busy(&'static str),
-    /// Not checked: after too many failures, the address may use only cached passwords for this
-    /// long.
+    /// The password was not checked: after too many failures, the address may use only cached
+    /// passwords for this long.
     Closed(Duration),
 }
 
@@ -71,20 +75,21 @@ pub struct State {
 
 /// The users of this node.
 pub struct Users {
-    /// Empty without a file.
+    /// The path of the users file, which is empty if there is none.
     pub(super) path: PathBuf,
     key: DigestKey,
-    /// It is locked after `seen`, and before `current`.
+    /// Lock order: `file_watch`, then `sources`, then `current`.
     pub(super) sources: Mutex<UserSources>,
     pub(super) current: Mutex<Arc<LoadedUsers>>,
-    /// The login of whoever can read the set-up in the data directory.
+    /// The name and password digest of the *owner* login, which is available to anyone who can read
+    /// the set-up that `init` wrote to the data directory.
     owner: OnceLock<(&'static str, KeyedDigest)>,
     seen: Mutex<UsersFileWatch>,
     throttle: Mutex<LoginThrottle>,
     limiter: LoginLimiter,
 }
 
-/// Whether a password is right, or what to tell a client whose password cannot be checked now.
+/// Whether a password is correct, or the message for a client whose password cannot be checked now.
 type PasswordCheck = Result<bool, &'static str>;
 
 /// State for detecting changes to the file.
@@ -129,12 +134,13 @@ impl Users {
         }
     }
 
-    /// Grants everything to this login, whatever the file and the cluster say about its name.
+    /// Grants all permissions to this login, regardless of what the file and the cluster state
+    /// define for its name.
     pub(crate) fn admit_owner(&self, name: &'static str, password: &str) {
         self.owner.get_or_init(|| (name, self.key.digest(password.as_bytes())));
     }
 
-    /// Whether a person has written the users file, and not `quorlited init`.
+    /// Whether the users file was written by a person, as opposed to `quorlited init`.
     pub(super) fn has_written_file(&self) -> bool {
         self.has_file() && self.owner.get().is_none()
     }
@@ -149,7 +155,8 @@ impl Users {
         (name == owner.as_bytes() && right.matches(&self.key.digest(password))).then_some(*owner)
     }
 
-    /// Whether the caller has logged in as a user who has the permissions without those of `*`.
+    /// Whether the caller logs in as a user whose own permissions satisfy `needed`, ignoring those
+    /// of `*`.
     pub(crate) fn grants_by_name(
         &self,
         caller: &Credentials,
@@ -171,7 +178,7 @@ impl Users {
         self.judge(caller, address, needed).0
     }
 
-    /// Like `check`, with the reason to give if the verdict is [`Verdict::Refused`].
+    /// Like `check`, but also returns the reason to report if the verdict is [`Verdict::Refused`].
     pub(crate) fn judge(
         &self,
         caller: &Credentials,
@@ -191,12 +198,13 @@ impl Users {
         }
     }
 
-    /// Allows any user with the right password, whatever everybody may do. Sleeps like `check`.
+    /// Allows any user with the correct password, ignoring the permissions of `*`. May sleep like
+    /// `check`.
     pub fn identify(&self, caller: &Credentials, address: IpAddr) -> Verdict {
         self.log_in(&self.in_effect(), caller, address).err().unwrap_or(Verdict::Allowed)
     }
 
-    /// The user that the credentials name. This does not verify them.
+    /// Returns the name of the user that the credentials claim to be. This does not verify them.
     pub(crate) fn name_of(&self, caller: &Credentials) -> Option<String> {
         let users_file = &self.in_effect().users_file;
         let by_name = |caller: &Credentials| match caller {
@@ -213,7 +221,8 @@ impl Users {
         found.map(|(name, _)| name).or_else(|| self.owner_in(caller)).map(str::to_owned)
     }
 
-    /// The value of an `Authorization` header with which a node vouches for this user.
+    /// Builds an `Authorization` header value with which this node asserts the user's identity to
+    /// another node.
     pub(crate) fn voucher(&self, name: &str) -> Option<String> {
         let proof = self.in_effect().users_file.find(name.as_bytes())?.1.password.proof();
         Some(Credentials::header(name, &proof).replacen("Basic", "Voucher", 1))
@@ -374,11 +383,12 @@ impl Users {
         }
     }
 
-    /// The warnings about the users file that are still true.
+    /// Returns the problems with the users file that still apply, for health reports.
     pub(crate) fn file_findings(&self) -> Vec<Finding> {
         let (file, path) = (self.file(), absolute(&self.path));
         let mut all = Vec::new();
-        // The notices name users, which the permission `status` must not reveal.
+        // Do not include the notices, because they name users, which the permission `status` must
+        // not reveal.
         if !file.notices.is_empty() || file.hash_bytes() > memory::shares().block_bytes_max {
             let text = format!("{path} has no user, or one who may be unable to log in");
             let fix = "mend that on the box; its log has the details: journalctl -u quorlite";

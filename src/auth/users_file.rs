@@ -1,8 +1,8 @@
-//! Reads the users file. The format is rqlite's, with stricter validation.
+//! Parses and validates the users file (`-auth`). The format is rqlite's, with stricter validation.
 //!
-//! Like rqlite, it accepts field names in any case, missing or `null` `perms`, repeated permissions
-//! and a password for `*`. It rejects anything that could yield unintended rights or users. Entries
-//! inherit no fields from each other.
+//! Like rqlite, the parser accepts field names in any case, missing or `null` `perms`, repeated
+//! permissions and a password for `*`. It rejects anything that could yield unintended rights or
+//! users. Entries inherit no fields from each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,7 +35,8 @@ pub(super) struct User {
     tokens: Vec<[u8; 32]>,
 }
 
-/// All users of a file, or those with the cluster's.
+/// A set of users: those of a file, or those of a file overridden by the user records in the
+/// cluster state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UsersFile {
     users: BTreeMap<String, User>,
@@ -49,7 +50,7 @@ pub(super) struct UsersFile {
     pub(super) notices: Vec<String>,
 }
 
-/// Why a users file is refused. It names the entry and never includes a password.
+/// Why a users file is rejected. The message identifies the entry and never includes a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidUsers {
     #[error("it is not UTF-8: save it in that encoding")]
@@ -178,14 +179,14 @@ impl UsersFile {
         Ok(())
     }
 
-    /// What a node without a file allows.
+    /// The users of a node without a file: `*` has all permissions.
     pub(super) fn open() -> Self {
         let mut open = Self::default();
         open.everybody.insert(Permission::All);
         open
     }
 
-    /// These users, with each name that has a record replaced by it.
+    /// Returns a copy in which each of the cluster's records replaces the entry of the same name.
     pub(super) fn overridden_by(&self, records: &ClusterUsers) -> Self {
         let mut all = self.clone();
         all.users.retain(|name, _| !records.contains_key(name));
@@ -193,7 +194,8 @@ impl UsersFile {
         for (name, record) in
             records.iter().filter(|(name, it)| !it.is_removed || *name == EVERYBODY)
         {
-            // A later release may know more permissions and hashes. They grant nothing here.
+            // A later release may store permissions and hashes that this one does not know. They
+            // grant nothing here.
             let known = record.perms.iter().filter_map(|it| Permissions::named(it));
             let permissions = known.fold(Permissions::default(), Permissions::and);
             if name == EVERYBODY {
@@ -209,7 +211,7 @@ impl UsersFile {
         all
     }
 
-    /// Each name with its own permissions. `*` counts only if it has some.
+    /// Iterates over each name with its own permissions. `*` is included only if it has any.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&str, Permissions)> {
         let everybody = self.permissions_of(EVERYBODY).map(|granted| (EVERYBODY, granted));
         let named = self.users.iter().map(|(name, user)| (name.as_str(), user.permissions));
@@ -231,7 +233,7 @@ impl UsersFile {
         self.tokens.contains_key(hash)
     }
 
-    /// Whether both have the same entry for this name, or none.
+    /// Whether both sets have the same entry for this name, or both have none.
     pub(super) fn has_same(&self, name: &str, other: &Self) -> bool {
         self.users.get(name) == other.users.get(name)
             && self.permissions_of(name) == other.permissions_of(name)
@@ -255,7 +257,8 @@ impl UsersFile {
         self.users.get_key_value(name).map(|(name, user)| (name.as_str(), user))
     }
 
-    /// Looks up the user of a bearer token. The time that this takes tells only about its hash.
+    /// Looks up the user of a bearer token. The lookup's timing can reveal only something about the
+    /// token's hash, not about the token.
     pub(super) fn owner_of(&self, token: &[u8]) -> Option<(&str, &User)> {
         self.find(self.tokens.get(Sha256::digest(token).as_slice())?.as_bytes())
     }
@@ -276,7 +279,7 @@ impl UsersFile {
     }
 }
 
-/// One element of the array.
+/// One element of the file's JSON array.
 struct UserEntry {
     name: String,
     password: Option<String>,

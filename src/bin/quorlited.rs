@@ -1,6 +1,8 @@
 //! The server's entry point; see `quorlite::server`.
 //!
-//! Under the client's name it is the client, so that an installation needs their shared code once.
+//! If this program is invoked under one of the client's names, for example through a symbolic link,
+//! it runs the client instead. An installation then needs only one copy of the code that both
+//! share.
 
 use std::ffi::OsStr;
 use std::iter;
@@ -14,8 +16,8 @@ fn main() -> ExitCode {
     if is_client() { client::run(std::env::args_os()) } else { server::run_program() }
 }
 
-/// The first known name decides: the one it was called by, or that of a link on the way to the
-/// file.
+/// Whether to run the client. The first recognised name decides: `argv[0]`, then the executed path,
+/// then the targets of any symbolic links on the way to the file.
 fn is_client() -> bool {
     let file = || PathBuf::from(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
     let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));

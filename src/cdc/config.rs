@@ -1,4 +1,9 @@
-//! Parses `-cdc-config`: a URL, `stdout`, or a JSON file with rqlite's fields and some more.
+//! Parses the configuration of change data capture: a URL, `stdout`, or a JSON file with rqlite's
+//! fields and some additional ones.
+//!
+//! It comes from the flag `-cdc-config`, or from the cluster setting of that name. The setting can
+//! be changed through the API, so it may not run commands, use standard output or read files on a
+//! host.
 
 use std::cell::Cell;
 use std::io;
@@ -16,32 +21,33 @@ use crate::fields::{ConfigError, Fields, expand, forbid, use_older_units};
 use crate::node::Capture;
 use crate::{backends, os, outbound, text, tls};
 
-/// Default size limit of the outbox on disk. It holds millions of small events.
+/// The default size limit of the outbox (the on-disk queue of undelivered events). It holds
+/// millions of small events.
 const QUEUE_BYTES: u64 = 512 << 20;
 
 /// The settings of change data capture. The defaults are rqlite's.
 pub(crate) struct CdcConfig {
-    /// The object that it was made from. It may hold secrets.
+    /// The JSON object that was parsed. It may hold secrets.
     pub(crate) given: Value,
     pub(crate) capture: Capture,
     pub(super) endpoint: CdcEndpoint,
     pub(super) service_id: Option<String>,
     pub(super) batch_size: usize,
     pub(super) batch_delay: Duration,
-    /// How often the confirmed position is saved and shared.
+    /// How often the position that the endpoint has confirmed is saved and shared with other nodes.
     pub(super) watermark_interval: Duration,
     pub(super) retries: DeliveryRetries,
 }
 
 pub(super) struct DeliveryRetries {
-    /// `None` retries for ever.
+    /// `None` retries indefinitely.
     count_max: Option<u64>,
     doubles: bool,
     pause_min: Duration,
     pause_max: Duration,
 }
 
-/// What the operator must correct before the node starts.
+/// A configuration error that the operator must correct before the node can start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CdcConfigError {
     #[error(transparent)]
@@ -52,7 +58,8 @@ pub(crate) enum CdcConfigError {
     File(String, ConfigError),
 }
 
-/// Where a configuration comes from. The API must give no power over a box.
+/// Where a configuration comes from. The cluster setting is restricted, because the API must not
+/// give control over a host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConfigOwner {
     Box,
@@ -64,7 +71,7 @@ impl CdcConfig {
         read_with(flag, &|name| std::env::var(name).ok(), Self::parse)
     }
 
-    /// Reads no file and expands no variable.
+    /// Parses the cluster setting. Reads no file and expands no variable.
     pub(crate) fn of_cluster(value: &Value) -> Result<Self, ConfigError> {
         Self::parse_for(ConfigOwner::Cluster, value.clone())
     }
@@ -104,7 +111,7 @@ impl DeliveryRetries {
         })
     }
 
-    /// The pause after this many failures in a row, or `None` to give the batch up.
+    /// The pause after this many consecutive failures, or `None` if the batch should be dropped.
     pub(super) fn pause(&self, failures: u32) -> Option<Duration> {
         let doublings = if self.doubles { failures - 1 } else { 0 };
         let pause = os::backoff(self.pause_min, self.pause_max, doublings).max(self.pause_min);
@@ -126,7 +133,8 @@ fn read_with<T>(
     value.and_then(parse).map_err(|why| CdcConfigError::File(flag.to_owned(), why))
 }
 
-/// Reads a URL or a file, with this machine's variables and certificates in place of their names.
+/// Reads a URL or a file as a value for the cluster setting, with this machine's variables and
+/// certificates inlined.
 pub(crate) fn read_for_cluster(flag: &str) -> Result<Value, CdcConfigError> {
     let lacks_variable = Cell::new(false);
     let lookup = |name: &str| std::env::var(name).inspect_err(|_| lacks_variable.set(true)).ok();
@@ -136,7 +144,7 @@ pub(crate) fn read_for_cluster(flag: &str) -> Result<Value, CdcConfigError> {
     })
 }
 
-/// Puts the certificates of `ca_cert_file` in place of that name.
+/// Replaces the path in `ca_cert_file` with the certificates from that file.
 pub(crate) fn for_cluster(mut value: Value) -> Result<Value, ConfigError> {
     if let Some(section) = value.get_mut("tls").and_then(Value::as_object_mut)
         && let Some(path) = section.get("ca_cert_file").and_then(Value::as_str)
@@ -163,7 +171,7 @@ fn in_older_units(mut value: Value) -> Value {
     value
 }
 
-/// The changes that a value of the setting asks for.
+/// Returns which changes a value of the setting captures, or `None` if it is invalid.
 pub(crate) fn capture_of(value: &Value) -> Option<Capture> {
     capture(&mut fields_of(value).ok()?).ok()
 }
@@ -172,7 +180,7 @@ fn endpoint_in(value: &Value) -> String {
     fields_of(value).and_then(|mut it| it.required_text("endpoint")).unwrap_or_default()
 }
 
-/// Names the endpoint of a valid configuration without the parts that may hold a secret.
+/// Describes the endpoint of a valid configuration, without the parts that may hold a secret.
 pub(crate) fn describe(value: &Value) -> String {
     let endpoint = endpoint_in(value);
     outbound::web_url(&endpoint).map_or(endpoint, |url| origin(&url))
@@ -182,11 +190,12 @@ pub(crate) fn has_secret(value: &Value) -> bool {
     endpoint_in(value).trim_end_matches('/') != describe(value)
 }
 
-/// Equal on members that send the same events to the same place. Paths of files may differ.
+/// A short hash that is equal on members that send the same events to the same endpoint. It ignores
+/// the `tls` section, whose paths may differ.
 pub(crate) fn summary(value: &Value) -> String {
     let mut fields = value.as_object().cloned().unwrap_or_default();
     fields.remove("tls");
-    // Two bytes tell configurations apart, and are too few to confirm a guess at a secret.
+    // Two bytes distinguish configurations, but are too few to confirm a guess at a secret.
     crate::util::hex::encode(&Sha256::digest(json!(fields).to_string())[..2])
 }
 

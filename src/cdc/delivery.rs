@@ -1,4 +1,10 @@
-//! The thread `cdc`. On the leader it sends batches. On a follower it drops the confirmed events.
+//! The `cdc` thread, which delivers change events from the outbox (the on-disk queue of undelivered
+//! events) to the endpoint.
+//!
+//! On the leader, it collects events into batches, sends one batch at a time, and retries as
+//! configured. A new leader first asks the other voters how far delivery has got, and fetches from
+//! them any events that its own outbox does not have. On a follower, the thread asks the leader for
+//! the confirmed position and drops the events up to it.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -17,7 +23,7 @@ use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 use crate::util::sort;
 use crate::util::stop::Stop;
 
-/// Longest time until a pause notices a shutdown or a change of leader.
+/// The longest time until a pause notices a shutdown or a change of leader.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Longest sleep while the outbox is empty, and the pause after a failure to read events.
@@ -26,19 +32,22 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for a batch in flight. An unconfirmed batch is sent again later.
 const STOP_MAX: Duration = Duration::from_secs(2);
 
-/// Timeout for asking a node for its confirmed position. No answer only causes repeats.
+/// The timeout for asking a node for its confirmed position. A missing response only causes events
+/// to be sent twice.
 const POSITION_MAX: Duration = Duration::from_secs(1);
 
 /// Timeout for fetching a batch from a node, enough for the largest event on a slow link.
 const FETCH_MAX: Duration = Duration::from_secs(60);
 
-/// An attempt shows as an error after this time. Standard output has no timeout.
+/// After this time, a running attempt is shown as an error. This matters for standard output, which
+/// has no timeout.
 const BLOCKED_AFTER: Duration = Duration::from_secs(5);
 
-/// Sends a question to the node at a Raft address, with a timeout. `None` is no answer.
+/// Sends a request to the node at a Raft address, with a timeout. Returns `None` if there is no
+/// response.
 pub(crate) type AskPeer = Arc<dyn Fn(&str, &Value, Duration) -> Option<Value> + Send + Sync>;
 
-/// Why the leader has no batch to send. It pauses and tries again.
+/// The reason why the leader has no batch to send. It pauses and tries again.
 #[derive(Debug, thiserror::Error)]
 enum NoBatch {
     #[error(transparent)]
@@ -68,7 +77,7 @@ struct DeliveryState {
 struct DeliveryHealth {
     /// The reason why delivery is stalled.
     stall_reason: Option<String>,
-    /// Why the last batch was given up, until another one arrives.
+    /// The reason why the last batch was dropped. It is cleared when a batch is delivered.
     dropping: Option<String>,
     /// When the attempt in flight began.
     sending_since: Option<Instant>,
@@ -77,15 +86,15 @@ struct DeliveryHealth {
 struct Delivery {
     shared: Arc<DeliveryState>,
     ask: AskPeer,
-    /// The first fields of a batch.
+    /// The start of each batch's JSON text, with the ids of the service and the node.
     head: String,
     /// Failures of the current batch.
     failures: u32,
-    /// When the current batch got its first group.
+    /// When the current batch got its first group of events.
     gathering_since: Option<Instant>,
-    /// The node that last answered. It is asked first.
+    /// The id of the node that last responded, which is asked first.
     source: String,
-    /// The notice of batches that were given up. It goes with the next batch.
+    /// A notice that batches were dropped. It is sent with the next batch.
     notice: Option<String>,
 }
 
@@ -190,6 +199,7 @@ impl Delivery {
         self.pause(self.shared.config.watermark_interval, false);
     }
 
+    /// Asks a member for its confirmed position, and drops the events up to there.
     fn learn_from(&mut self, member: &Member) {
         let answer = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX);
         if let Some(answer) = answer.and_then(peers::CdcAnswer::from_json) {
@@ -198,7 +208,7 @@ impl Delivery {
         }
     }
 
-    /// Makes one attempt at the next batch, or waits for it to fill.
+    /// Makes one attempt to send the next batch, or waits for it to fill.
     fn lead(&mut self, after: Position) -> Result<(), NoBatch> {
         let CdcConfig { batch_size, batch_delay, .. } = *self.shared.config;
         let read = self.shared.outbox.read(after, batch_size)?;
@@ -226,7 +236,8 @@ impl Delivery {
         Ok(())
     }
 
-    /// Gets the next batch from another node. If none has it, returns a notice and `true`.
+    /// Fetches the next batch from another voter. The flag is true if the events are lost because
+    /// no voter has them, and the batch then holds only a notice of that.
     fn fill_gap(&mut self, after: Position, gap: Gap) -> Result<(Batch, bool), NoBatch> {
         let question = peers::question(after, self.shared.config.batch_size);
         let ask = |voter: Member| (voter.id, (self.ask)(&voter.raft_address, &question, FETCH_MAX));
@@ -244,16 +255,17 @@ impl Delivery {
         }
     }
 
-    /// Returns whether the batch is finished: confirmed, or given up as configured.
+    /// Returns whether the batch is finished, which means confirmed, or dropped as configured.
     fn send(&mut self, batch: &Batch) -> bool {
-        // The batch may hold writes from after the change, which belong to the next endpoint.
+        // After a configuration change, the batch may hold events that belong to the next endpoint.
         if !self.shared.is_current() {
             self.pause(POLL_EVERY, true);
             return false;
         }
         let DeliveryState { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
-        // Indexes may repeat after a takeover, so the endpoint must be able to tell.
+        // Log indexes may repeat after a takeover (a manual failover), so tell the endpoint which
+        // timeline they belong to.
         let history = self.shared.node.monitor().timeline_since_takeover();
         let history = history.map(|name| format!(r#""history":{},"#, json!(name)));
         let (head, history, groups) =

@@ -1,4 +1,5 @@
-//! Sends one batch to its destination.
+//! Sends one batch of change events to the configured endpoint: an HTTP URL, standard output, or a
+//! command. Retries are up to `delivery`.
 
 use std::io::{self, Read as _};
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) enum CdcEndpoint {
     Exec { words: Vec<String>, timeout: Duration },
 }
 
-/// Why a batch is not confirmed. It is sent again, or given up as configured.
+/// The reason why a batch was not confirmed. The batch is sent again, or dropped as configured.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
     #[error("{}", explain(.0))]
@@ -58,7 +59,7 @@ impl CdcEndpoint {
         Self::Stdout
     }
 
-    /// Names the endpoint without the parts that may hold a secret.
+    /// Describes the endpoint without the parts that may hold a secret.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Http { url, .. } => origin(url),

@@ -1,15 +1,18 @@
-//! Change data capture: delivers every changed row to an endpoint, in order and at least once.
+//! Change data capture (CDC): delivers every changed row to an endpoint, in order and at least
+//! once.
 //!
-//! The leader records events while it runs SQL (`db::capture`). They travel in the log entry, and
-//! every voter keeps them in its outbox (`storage::outbox`). This module empties the outbox.
+//! The leader records change events while it runs SQL (`db::capture`). The events travel in the
+//! Raft log entry, and every voter keeps them in its outbox, an on-disk queue (`storage::outbox`).
+//! This module empties the outbox. Only the leader sends events, and the other voters drop theirs
+//! once the endpoint has confirmed them.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `config` | `-cdc-config`, and the cluster's setting of that name |
-//! | `delivery` | the thread `cdc`: batches, retries, the status |
-//! | `endpoint` | HTTP, standard output, or a command |
-//! | `peers` | asks other nodes for the confirmed position and for missing events |
-//! | `service` | starts and ends that thread as the setting changes |
+//! | `config` | `-cdc-config`, and the cluster setting of that name |
+//! | `delivery` | the `cdc` thread: batches, retries and the status |
+//! | `endpoint` | sending a batch by HTTP, to standard output, or to a command |
+//! | `peers` | asking other nodes for the confirmed position and for missing events |
+//! | `service` | starting and stopping the `cdc` thread as the setting changes |
 
 mod config;
 mod delivery;

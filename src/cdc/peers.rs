@@ -1,8 +1,11 @@
-//! Both sides of `POST /node/cdc`.
+//! Both sides of `POST /node/cdc`, with which nodes exchange the progress of change data capture.
 //!
-//! Every answer has the node's confirmed position. A question with `after` also gets the next batch
-//! or gap. A node that got a snapshot of the database lacks the events before it. If it leads, it
-//! takes them from the others.
+//! Every response contains the position up to which the endpoint has confirmed events. A request
+//! with `after` also gets the next batch of events, or the gap (the range that the responding node
+//! does not have).
+//!
+//! Gaps arise because a node that received a snapshot of the database does not have the events
+//! before it. If such a node becomes the leader, it fetches them from the other voters.
 
 use std::io;
 
@@ -14,7 +17,7 @@ use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 #[derive(Default, Serialize, Deserialize)]
 struct CdcQuestion {
     after: Option<Position>,
-    /// The most groups in the batch.
+    /// The maximum number of event groups in the batch.
     count: Option<usize>,
 }
 
@@ -24,7 +27,7 @@ pub(super) struct CdcAnswer {
     pub(super) delivered: Position,
     #[serde(skip_serializing_if = "Option::is_none")]
     groups: Option<Vec<String>>,
-    /// The end of these groups.
+    /// The position at which `groups` ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     through: Option<Position>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -32,13 +35,14 @@ pub(super) struct CdcAnswer {
 }
 
 impl CdcAnswer {
-    /// An answer that cannot be read counts as none, so no event is given up because of it.
+    /// Returns `None` for an unreadable response. That counts as no response, so no event is
+    /// dropped because of it.
     pub(super) fn from_json(value: Value) -> Option<Self> {
         Self::deserialize(value).ok()
     }
 }
 
-/// Answers another node. A node without CDC has nothing to say.
+/// Handles another node's request. A node without change data capture returns an empty object.
 pub(crate) fn answer(outbox: Option<&Outbox>, question: &Value) -> io::Result<Value> {
     let Some(outbox) = outbox else { return Ok(json!({})) };
     let CdcQuestion { after, count } = CdcQuestion::deserialize(question).unwrap_or_default();
@@ -58,24 +62,26 @@ pub(super) fn question(after: Position, count: usize) -> Value {
     json!(CdcQuestion { after: Some(after), count: Some(count) })
 }
 
-/// How to get the events that this node's outbox lacks.
+/// How to get the events that are missing from this node's outbox (its queue of undelivered
+/// events).
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GapResolution {
-    /// This node has the next groups.
+    /// The node with this id has supplied the next batch.
     Found(String, Batch),
-    /// This node may have them, but has not answered or is behind.
+    /// The node with this id may have the events, but has not responded or is behind.
     Await(String),
     /// No voter has the start of the gap.
     Missing(Gap),
 }
 
-/// Evaluates the answers of the other voters, by id. It stops at the first useful one.
+/// Evaluates the responses of the other voters, each paired with its id, and stops at the first
+/// useful one.
 pub(super) fn resolve_gap(
     after: Position,
     mut gap: Gap,
     answers: impl Iterator<Item = (String, Option<Value>)>,
 ) -> GapResolution {
-    // A silent node is no reason to wait for events from before capture began.
+    // Do not wait for an unresponsive node if the gap only covers the time before capture began.
     let (mut awaited, is_loss) = (None, gap.is_loss);
     for (id, answer) in answers {
         let Some(answer) = answer.and_then(CdcAnswer::from_json) else {

@@ -1,6 +1,9 @@
-//! Starts, replaces and ends the thread `cdc` as the setting `cdc-config` changes.
+//! Starts, replaces and stops the `cdc` thread (change data capture) as the setting `cdc-config`
+//! changes.
 //!
-//! The writer opens the outbox at the entry of the change. Events wait there until this follows.
+//! The writer thread opens the outbox (the on-disk queue of events) when it applies the entry that
+//! changes the setting. Events wait there until this service has started the thread that delivers
+//! them.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -15,7 +18,7 @@ use crate::os::lock;
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
 
-/// The outbox's recent events, and a batch both as events and as a message.
+/// The memory for the outbox's recent events, and for one batch both as events and as a message.
 pub(crate) const CDC_BYTES: usize = 2 << 20;
 
 pub(crate) struct CdcService {
@@ -35,7 +38,7 @@ impl CdcService {
         Arc::new(service)
     }
 
-    /// Only one thread may call this.
+    /// Starts or replaces the thread to match the current setting. Only one thread may call this.
     pub(crate) fn follow(&self) {
         let outdated = lock(&self.running).take_if(|(thread, _)| !thread.is_current());
         if let Some(outdated) = outdated {
@@ -61,14 +64,14 @@ impl CdcService {
             (None, Some(config)) => Arc::clone(config),
             _ => return Ok(()),
         };
-        // With the flag, the start has set the memory aside.
+        // With `-cdc-config`, the memory was already set aside at startup.
         let bytes = if self.of_flag.is_some() { 0 } else { memory::scaled(CDC_BYTES) };
         let thread = CdcThread::start(config, self.node.clone(), outbox, Arc::clone(&self.ask))?;
         *lock(&self.running) = Some((thread, memory::work().record(bytes as u64)));
         Ok(())
     }
 
-    /// `cdc` in `/status`. It is null while there is no endpoint.
+    /// The `cdc` section of `/status`. It is null while there is no endpoint.
     pub(crate) fn status(&self) -> Value {
         if let Some((thread, _)) = lock(&self.running).as_ref().filter(|it| it.0.is_current()) {
             return thread.status();

@@ -1,8 +1,9 @@
-//! Parses the command line using Go's flag syntax.
+//! Parses the server's command line against the table in `config::flags`, using Go's flag syntax
+//! for compatibility with rqlite.
 //!
 //! `-f v`, `-f=v`, `--f v` and `--f=v` are equivalent. A boolean flag takes no separate argument,
 //! so `-fk true` makes `true` the data directory. Parsing stops at the first non-flag argument or
-//! after `--`. `rules` validates the values.
+//! after `--`. `config::rules` then validates the values.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -26,7 +27,7 @@ pub(super) fn fatal(text: impl Display) -> Failure {
     Failure { code: 1, text: format!("fatal: {text}\n") }
 }
 
-/// A flag's value.
+/// A flag's parsed value. The variants correspond to those of `FlagKind`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum FlagValue {
     Switch(bool),
@@ -100,7 +101,7 @@ fn find(name: &str) -> Result<&'static Flag, Failure> {
     })
 }
 
-/// The flag that `name` most likely misspells, shortens or lengthens.
+/// Returns the flag of which `name` is most likely a misspelling, a prefix or an extension.
 fn nearest(name: &str) -> Option<&'static str> {
     guess::nearest(name, flags::all().map(|flag| flag.0))
 }
@@ -141,7 +142,8 @@ fn parse_switch(text: &str) -> Option<bool> {
     }
 }
 
-/// Builds a syntax error with exit code 2. The list of flags would push it off the screen.
+/// Builds a syntax error with exit status 2. It omits the list of flags, which would push the
+/// message off the screen.
 fn misuse(message: &str) -> Failure {
     let text = format!("{message}\nUsage: quorlited [flags] DIR (quorlited -h lists the flags)\n");
     Failure { code: 2, text }
@@ -188,16 +190,17 @@ impl FlagValues {
         value
     }
 
+    /// Whether a text flag has a non-empty value.
     pub(super) fn has(&self, name: &str) -> bool {
         !self.text(name).is_empty()
     }
 
-    /// A text or path, unless it is empty.
+    /// Returns a text or path, or `None` if it is empty.
     pub(super) fn optional<T: From<String>>(&self, name: &str) -> Option<T> {
         self.has(name).then(|| self.text(name).to_owned().into())
     }
 
-    /// A count, unless it is 0.
+    /// Returns a count, or `None` if it is 0.
     pub(super) fn limit(&self, name: &str) -> Option<u64> {
         Some(self.count(name)).filter(|count| *count > 0)
     }

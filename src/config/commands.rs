@@ -1,4 +1,5 @@
-//! Finds out what a command line asks for: a command, or a node with flags.
+//! Determines what a `quorlited` command line requests: a subcommand such as `log` or `rescue`, or
+//! running a node with the given flags.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -31,18 +32,19 @@ pub enum Parsed {
         /// The new file.
         file: PathBuf,
     },
-    /// Print this text on stderr and exit with 0.
+    /// Print this text on stderr and exit with status 0.
     Help(String),
-    /// Print this text on standard output and exit with 0: `quorlited help [TOPIC]`.
+    /// Print this text on standard output and exit with status 0: `quorlited help [TOPIC]`.
     Manual(String),
-    /// Print the version on stderr and exit with 0.
+    /// Print the version on stderr and exit with status 0.
     Version,
 }
 
-/// Parses the arguments, excluding the program name. Also returns the values of all flags, since
-/// the released `Config` has no place for the newer ones.
+/// Parses the arguments, excluding the program name. Also returns the values of all flags, because
+/// the released `Config` has no fields for the newer ones.
 pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure> {
-    // A lone "log" is a data directory of that name. An existing one may also be named "help".
+    // A lone "log" is a data directory of that name. A lone "help" is one only if it already
+    // exists.
     let is_data = || Path::new("help/identity").exists();
     let command = match (given.first().and_then(|word| word.to_str()), given.get(1..)) {
         (Some("log"), Some(rest @ [_, ..])) => read_log_command(rest)?,

@@ -1,10 +1,11 @@
-//! The flags of discovery.
+//! Reads the `-disco-*` flags, which configure how a node discovers the other nodes.
 
 use std::fmt;
 
 use super::arguments::FlagValues;
 
-/// Default of `-bootstrap-expect` in the mode `lan`: the fewest nodes that survive a loss.
+/// The default of `-bootstrap-expect` in the mode `lan`: the smallest cluster that survives the
+/// loss of a node.
 const LAN_NODES: i64 = 3;
 
 /// How a node finds the others.
@@ -14,7 +15,7 @@ pub struct DiscoveryConfig {
     pub mode: DiscoveryMode,
     /// The name of the cluster in the service.
     pub key: String,
-    /// A JSON object, the path of a file with one, or nothing. It may hold a password.
+    /// A JSON object, the path of a file that contains one, or empty. It may contain a password.
     pub config: String,
 }
 
@@ -76,7 +77,7 @@ pub(super) fn bootstrap_expect(values: &FlagValues) -> i64 {
     }
 }
 
-/// Warns of flags that the mode does not use.
+/// Returns warnings about flags that the selected mode does not use.
 pub(super) fn notices(values: &FlagValues) -> impl Iterator<Item = String> {
     values.changed().filter_map(|flag| match (flag.0, values.text("disco-mode")) {
         (name @ ("disco-key" | "disco-config"), "") => {

@@ -1,5 +1,5 @@
-//! Settings that [`Config`](super::Config) lacks. It is released, and a new field would break the
-//! programs that build one.
+//! Settings from newer flags that [`Config`](super::Config) does not have. `Config` is released,
+//! and a new field would break the programs that construct it.
 
 use std::path::PathBuf;
 
@@ -14,16 +14,16 @@ use crate::settings::{CDC_OFF, NamedValues, Setting};
 #[derive(Clone, Debug)]
 pub(crate) struct ExtraConfig {
     pub(crate) socket: Option<SocketFlags>,
-    /// The given flags that are named settings too.
+    /// The values of the given flags that also exist as named cluster settings.
     pub(crate) named: NamedValues,
     /// The memory budget; `None` derives it from the machine.
     pub(crate) memory_bytes_max: Option<u64>,
-    /// Whether `-http-max-conns` was given, and so does not follow from the budget.
+    /// Whether `-http-max-conns` was given. Otherwise that limit is derived from the memory budget.
     pub(crate) names_connections: bool,
     /// How much this node is preferred as the leader.
     pub(crate) priority: u32,
     pub(crate) query_log: Option<QueryLogConfig>,
-    /// How often a queued batch is tried again; `None` is no limit.
+    /// How many times a queued batch is retried; `None` is no limit.
     pub(crate) queue_retries: Option<u64>,
     pub(crate) cdc_as: Option<String>,
 }
@@ -71,7 +71,8 @@ fn as_setting(value: &FlagValue) -> Value {
         FlagValue::Whole(number) => json!(number),
         FlagValue::Count(number) => json!(number),
         FlagValue::Span(span) => json!(duration::print(span.or_zero())),
-        // The server puts the contents of `-cdc-config` here, unless that is empty.
+        // The only text setting is `-cdc-config`. Unless it is empty, the server replaces this
+        // value with its contents.
         FlagValue::Text(_) => json!(CDC_OFF),
     }
 }

@@ -1,7 +1,8 @@
 //! The table of `quorlited` flags, with their types, defaults and help texts.
 //!
-//! The parser, the help and the manual's page all read it. 72 flags are rqlite's, so that
-//! its command lines work unchanged. Only `-write-queue-retry` has another default.
+//! The parser, the help text and the manual's page of flags are all driven by this table. 72 of the
+//! flags are rqlite's, so that its command lines work unchanged. Of those, only
+//! `-write-queue-retry` has a different default.
 
 use FlagKind::{Bytes, Count, File, Span, Switch, Text, Whole};
 
@@ -28,7 +29,7 @@ pub(super) enum FlagKind {
 pub(super) struct Flag(pub(super) &'static str, pub(super) FlagKind, pub(super) &'static str);
 
 impl Flag {
-    /// Why the flag is accepted but has no effect. The reason is logged at startup.
+    /// If the flag is accepted but has no effect, returns the reason, which is logged at startup.
     pub(super) fn why_ignored(&self) -> Option<&'static str> {
         match self.0 {
             "raft-leader-lease-timeout" => {
@@ -399,7 +400,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
 ];
 
-/// Whether the value of a flag is a URL in place of a file of targets.
+/// Whether the flag's value is the URL of a backup target instead of the path of a targets file.
 pub(super) fn is_target_url(name: &str, value: &str) -> bool {
     ["auto-backup", "auto-restore"].contains(&name) && crate::util::target_url::is_url(value)
 }

@@ -1,4 +1,5 @@
-//! The command line of the server that a wrong one probably means. `util::guess` explains the rules.
+//! Suggests the `quorlited` command line that the user probably meant, for example when they used
+//! the flags of another server. `util::guess` explains the syntax of `RULES`.
 
 use std::ffi::OsString;
 
@@ -118,7 +119,7 @@ impl Program for Server {
     }
 }
 
-/// Makes `HOST:PORT` of a URL, a host or a port.
+/// Converts a URL, a host or a port to `HOST:PORT`. `port` is the default.
 fn address(word: &str, port: u16) -> String {
     let place = word.rsplit('@').next().unwrap_or(word);
     let place = place.split_once("://").map_or(place, |it| it.1).trim_end_matches('/');
@@ -129,8 +130,8 @@ fn address(word: &str, port: u16) -> String {
     }
 }
 
-/// Returns the command lines that the arguments may mean. One that is right as it stands counts
-/// only if it `is_misdirected`: it was given to the client.
+/// Returns the command lines that the arguments may mean. A line that is already correct is
+/// suggested only if `is_misdirected`, which means that it was given to the client by mistake.
 pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
     let hint = |mut line: CommandLine| {
         let words = arguments(&mut line)?;
@@ -144,7 +145,7 @@ pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
     guess::rewrite(&Server, given).into_iter().filter_map(hint).collect()
 }
 
-/// The command line with the flag that `name` may mean, and a placeholder for its value.
+/// Suggests a command line with the flag that `name` may mean, and a placeholder for its value.
 pub(crate) fn flag_named(name: &str) -> Option<Hint> {
     let line = guess::rewrite(&Server, &[format!("-{name}=1")]).pop()?;
     let [flag] = line.options.as_slice() else { return None };
@@ -153,12 +154,13 @@ pub(crate) fn flag_named(name: &str) -> Option<Hint> {
     Some(line.hint("quorlited", &words.into_iter().flatten().collect::<Vec<_>>()))
 }
 
-/// The number of words before the flags: 1 for a command, else 0.
+/// The index of the first flag: 1 if the line starts with a command, otherwise 0.
 fn start(words: &[String]) -> usize {
     usize::from(words.first().is_some_and(|first| COMMANDS.iter().any(|it| it.0 == first)))
 }
 
-/// Other servers have one port. Here nodes talk on a second one, which is usually the next.
+/// Adjusts a line that assumes a single port, as other servers have. Our nodes communicate on a
+/// second port, which is usually the HTTP port plus one.
 fn complete_ports(line: &mut CommandLine) {
     let value = |name: &str| line.options.iter().find(|it| it.name == name)?.value.clone();
     let next = |address: String| {
@@ -166,7 +168,8 @@ fn complete_ports(line: &mut CommandLine) {
         let port = port.parse::<u16>().ok().filter(|port| *port != 4001)?.checked_add(1)?;
         Some(format!("{host}:{port}"))
     };
-    // Another host would open the second port to the network.
+    // Do this only for a local address, because any other would expose the second port to the
+    // network.
     let is_local = |it: &String| it.starts_with("localhost:") || it.starts_with("127.");
     if value("-raft-addr").is_none()
         && let Some(raft) = value("-http-addr").filter(is_local).and_then(next)
@@ -180,7 +183,8 @@ fn complete_ports(line: &mut CommandLine) {
     }
 }
 
-/// Completes a line and puts it in order, if the server would then read it.
+/// Completes a line and puts its words in order. Returns `None` if the server would not accept the
+/// result.
 fn arguments(line: &mut CommandLine) -> Option<Vec<String>> {
     for option in &mut line.options {
         let kind = ADDRESSES.iter().find(|it| it.0 == option.name);

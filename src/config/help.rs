@@ -1,4 +1,5 @@
-//! The help text, made from the table of flags.
+//! Generates the help text of `quorlited` from the table of flags. A test generates the manual's
+//! page of flags from the same table.
 
 use super::flags::{FLAG_GROUPS, Flag, FlagGroup, FlagKind};
 use crate::manual;
@@ -73,7 +74,7 @@ fn synopsis(Flag(name, kind, _): &Flag) -> String {
     format!("-{name}{takes}")
 }
 
-/// Returns the meaning with the default. A flag without effect has a second line.
+/// Returns the flag's help text with its default. A flag without effect gets a second line.
 fn description(flag: &Flag) -> impl Iterator<Item = String> {
     let Flag(_, kind, meaning) = flag;
     let default = match *kind {

@@ -1,4 +1,5 @@
-//! Flags that limit resources: those of clients, free disk space, and the pace of the scrub.
+//! Flags that limit resources: the limits for clients, the thresholds for free disk space, and the
+//! rate of the scrub (the periodic check of the whole database for corruption).
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use super::arguments::FlagValues;
 /// The default of `-disk-free-min` and `-disk-reserve`.
 pub(super) const DEFAULT_BYTES: u64 = 16 << 20;
 
-/// Each default takes at most this part of the disk, so that half of a small one is left for data.
+/// Each default is at most the disk's size divided by this, so that half of a small disk is left
+/// for data.
 const SHARE_OF_DISK: u64 = 4;
 
 /// Resource limits for clients.
@@ -60,7 +62,7 @@ pub struct DiskLimits {
 }
 
 impl DiskLimits {
-    /// Lowers the defaults to what suits a disk of this size.
+    /// Lowers any value that is still the default to what suits a disk of this size.
     pub(crate) fn on_disk_of(self, disk_bytes: u64) -> Self {
         let fit = |bytes| {
             if bytes == DEFAULT_BYTES { (disk_bytes / SHARE_OF_DISK).min(bytes) } else { bytes }

@@ -1,7 +1,9 @@
-//! Writes log lines on a thread of their own, because stderr may end on a disk that hangs.
+//! The queue through which log lines reach the thread that writes them. A separate thread is needed
+//! because stderr may be redirected to a disk that hangs.
 //!
-//! A caller waits until its line is written, so a crash loses none. It stops waiting once the output
-//! is blocked. Lines are then kept in memory, up to a limit.
+//! A caller normally waits until its line has been written, so that a crash loses no lines. If a
+//! write takes too long, callers stop waiting. Lines are then buffered in memory up to a limit, and
+//! any further lines are dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -9,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use crate::os;
 
-/// The lines that wait for a blocked output: several hundred. Later ones are only counted.
+/// The buffer limit while the output is blocked, enough for several hundred lines. Later lines are
+/// only counted.
 const BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
@@ -23,19 +26,19 @@ pub(super) struct LogQueue {
 struct QueueState {
     lines: VecDeque<String>,
     bytes: usize,
-    /// The lines so far.
+    /// The number of lines queued so far.
     queued: u64,
     written: u64,
-    /// The lines that were left out and are not reported yet.
+    /// The number of dropped lines that have not been reported yet.
     dropped: u64,
-    /// When the running write began.
+    /// When the write in progress began.
     writing_since: Option<Instant>,
-    /// A caller has given up, and the queue has not been empty since.
+    /// Whether a caller has stopped waiting, and the queue has not been empty since.
     is_behind: bool,
 }
 
 impl LogQueue {
-    /// Adds a line, and waits for it unless the output is blocked.
+    /// Queues a line, and waits until it is written unless the output is blocked.
     pub(super) fn push(&self, line: String, write_time_max: Duration) {
         let mut state = os::lock(&self.state);
         let is_behind = state.is_behind;
@@ -53,7 +56,8 @@ impl LogQueue {
         }
     }
 
-    /// Waits until the lines so far are written, or it has waited too long for one write.
+    /// Waits until all lines queued so far are written, or until a single write has kept this call
+    /// waiting for `write_time_max`.
     pub(super) fn flush(&self, write_time_max: Duration) {
         let mut state = os::lock(&self.state);
         let (wanted, began) = (state.queued, Instant::now());
@@ -68,7 +72,8 @@ impl LogQueue {
         }
     }
 
-    /// Waits for a line. `write` gets it with the number of dropped lines to report after it.
+    /// Waits for the next line and passes it to `write`, together with the number of dropped lines
+    /// to report after it.
     pub(super) fn write_next(&self, write: impl FnOnce(&str, u64)) {
         let waited = self.filled.wait_while(os::lock(&self.state), |state| state.lines.is_empty());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);

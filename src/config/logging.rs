@@ -18,10 +18,11 @@ use crate::util::utc;
 /// below an election timeout.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(200);
 
-/// The same for the last lines of a process. They outlast the stall of an SD card.
+/// How long a flush waits for a write, for the last lines of a process. This is longer than the
+/// stall of an SD card.
 const LAST_WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The thread that writes the lines has no deep calls.
+/// The stack size of the thread that writes the lines, which makes no deep calls.
 const STACK_BYTES: usize = 128 << 10;
 
 /// Maps source modules to log prefixes. All others log as `quorlited`.
@@ -94,7 +95,8 @@ fn bare() -> simplelog::Config {
 impl Log for LineLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let Some(module) = module(metadata.target()) else {
-            // This crate logs each refused certificate. Its callers report the same error once.
+            // `rustls_platform_verifier` logs every rejected certificate, although our code already
+            // reports the same error once.
             let repeats = metadata.target().starts_with("rustls_platform_verifier");
             return metadata.level() <= Level::Warn && !repeats;
         };

@@ -1,5 +1,9 @@
 //! Turns the server's command line into a validated [`Config`].
 //!
+//! `flags` has the table of all flags, `arguments` parses the command line against that table, and
+//! `rules` validates the values. Newer settings are in `extras`, because `Config` is released and
+//! cannot get new fields.
+//!
 //! Other modules never see flags. In a `Config`, addresses are parsed but not resolved, "0 means
 //! off" is an `Option`, and every value is in range. The only I/O in parsing is checking paths and
 //! reading the cluster secret.
@@ -57,7 +61,7 @@ pub struct Config {
     pub raft_advertised: Address,
     /// Whether foreign keys are enforced.
     pub foreign_keys: bool,
-    /// Files, folders and archives with SQLite extensions.
+    /// Files, directories and archives with SQLite extensions.
     pub extensions: Vec<PathBuf>,
     /// The endpoint or the configuration file of change data capture.
     pub cdc: Option<String>,
@@ -128,13 +132,14 @@ pub struct RaftTimes {
 pub struct ClusterConfig {
     /// Raft addresses of nodes to join, as given.
     pub join: Vec<Address>,
-    /// Items of `-join` such as `http://host`. They name no node, but rqlite starts with them.
+    /// Items of `-join` such as `http://host`. They identify no node, but are accepted because
+    /// rqlite starts with them.
     pub join_urls: Vec<String>,
     /// The service that finds the other nodes, if any.
     pub discovery: Option<DiscoveryConfig>,
     /// Attempts to join, for each address; at least 1.
     pub join_attempts: u32,
-    /// The attempts to join begin only when one of the names resolves.
+    /// Whether join attempts begin only once one of the host names resolves.
     pub waits_for_names: bool,
     /// Time between join attempts.
     pub join_interval: Duration,
@@ -144,7 +149,7 @@ pub struct ClusterConfig {
     pub bootstrap_expect_timeout: Option<Duration>,
     /// Whether this node joins as a voter.
     pub is_voter: bool,
-    /// Hand over leadership before stopping.
+    /// Transfer leadership before stopping.
     pub steps_down_on_stop: bool,
     /// Stop when removed from the cluster.
     pub stops_when_removed: bool,
@@ -191,14 +196,14 @@ pub struct Otlp {
     pub endpoint: Address,
     /// Time between pushes; more than zero.
     pub interval: Duration,
-    /// The client's side of TLS; `None` sends in clear.
+    /// The TLS settings for connecting to the collector; `None` sends unencrypted.
     pub tls: Option<Tls>,
 }
 
 impl Otlp {
     pub(super) fn new(values: &FlagValues) -> Option<Self> {
         let mut endpoint: Address = values.text("otlp-endpoint").parse().ok()?;
-        // gRPC reads ":4317" like this.
+        // gRPC also reads ":4317" as localhost.
         if endpoint.host.is_empty() {
             "localhost".clone_into(&mut endpoint.host);
         }
@@ -211,7 +216,7 @@ impl Otlp {
 }
 
 impl Config {
-    /// A copy that advertises `host` in place of a wildcard.
+    /// Returns a copy that advertises `host` in place of a wildcard address.
     pub(crate) fn advertising(&self, host: &str) -> Self {
         let mut resolved = self.clone();
         for address in [&mut resolved.raft_advertised, &mut resolved.http_advertised] {
@@ -341,7 +346,7 @@ fn notices(values: &FlagValues, addresses: &rules::Addresses) -> Vec<String> {
     unused_flags(values).into_iter().chain(security::exposure_warnings(values, addresses)).collect()
 }
 
-/// A sentence for each given value that has no effect.
+/// Returns a warning for each given value that has no effect.
 pub(crate) fn unused_flags(values: &FlagValues) -> Vec<String> {
     let without_effect = values
         .changed()

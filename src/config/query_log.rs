@@ -1,4 +1,5 @@
-//! Parses `-query-log`: `stderr`, a duration, or a JSON file with rqlite's fields.
+//! Parses `-query-log`, which configures the logging of slow statements. Its value is `stderr`, a
+//! minimum duration, or a JSON file with rqlite's fields.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use crate::duration::Span;
 use crate::fields::{ConfigError, Fields};
 use crate::text;
 
-/// rqlite's threshold for a file that names none.
+/// rqlite's threshold for a file that does not specify one.
 const DURATION_DEFAULT: Duration = Duration::from_secs(1);
 
 /// Which statements are logged, and how.

@@ -1,4 +1,11 @@
-//! The flags that `init` and `join` store in a data directory, one `-name=value` a line.
+//! The *remembered flags*: the flags that `quorlited init` and `join` store in a data directory, so
+//! that later starts need only the directory.
+//!
+//! They are kept in the file `setup/flags`, with one `-name=value` per line. At startup, `expand`
+//! puts them before the given flags, which therefore override them.
+//!
+//! A damaged file must never make a secured node start unprotected. The flags that secure a node
+//! are therefore written last, and a start is refused if one of them is missing.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -7,20 +14,21 @@ use std::{fs, io};
 use super::arguments::{Failure, FlagValues, ServerArguments, fatal};
 use super::flags::{self, FlagKind};
 
-/// The folder of the set-up in a data directory.
+/// The subdirectory of a data directory in which `init` and `join` store the set-up.
 pub(crate) const SETUP: &str = "setup";
 
 pub(crate) const FLAGS: &str = "flags";
 
-/// The other members, each as a line with its Raft and its HTTP address.
+/// The file that lists the other members, one per line, with their Raft and HTTP addresses.
 pub(crate) const MEMBERS: &str = "members";
 
 pub(crate) const AUTHORITY_KEY: &str = "ca.key";
 
-/// The client's options, beside the folder of the set-up.
+/// The file with the client's options, next to the set-up directory.
 pub(crate) const CLIENT: &str = "client.conf";
 
-/// The flags that secure a node which was set up. Only a value turns one off, never its absence.
+/// The flags that secure a node that was set up. Only an explicit value turns such a flag off,
+/// never its absence.
 const SECURING: [&str; 7] = [
     "auth",
     "http-cert",
@@ -31,7 +39,7 @@ const SECURING: [&str; 7] = [
     "node-verify-client",
 ];
 
-/// Flags that may name a file of settings which a running node does not read again.
+/// Flags that may refer to a settings file that a running node does not reload.
 const READ_AT_START: [&str; 5] =
     ["cdc-config", "cluster-secret", "cluster-secret-also", "disco-config", "query-log"];
 
@@ -39,7 +47,7 @@ const READ_AT_START: [&str; 5] =
 const MAY_NAME_FILES: [&str; 4] =
     ["extensions-path", "cdc-config", "cluster-secret-also", "query-log"];
 
-/// What ends the name of a flag.
+/// The characters that end a flag's name.
 const SEPARATORS: [char; 3] = ['=', ' ', '\t'];
 
 const ONE_FLAG: &str =
@@ -48,7 +56,8 @@ const ONE_FLAG: &str =
 const REPAIR: &str = "Run quorlited init DIR again, with this node's own flags: \
     that keeps the data, the keys and the cluster";
 
-/// Puts the flags that the data directory remembers before the given ones, which so override them.
+/// Inserts the flags that the data directory remembers before the given ones, so that the given
+/// ones override them. Also adds `-join` for the known members.
 pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let Ok(ServerArguments { rest, values, .. }) = ServerArguments::read(given.iter().cloned())
     else {
@@ -77,12 +86,12 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         return Err(bad(ONE_FLAG));
     }
     if values.is_given("auth") {
-        // The remembered user is one of the remembered file.
+        // The remembered `-join-as` user belongs to the remembered users file, so clear it.
         all.push("-join-as=".into());
     }
     let ServerArguments { values, .. } = ServerArguments::read(all.iter().chain(&given).cloned())?;
     let members = match read(&folder.join(MEMBERS)) {
-        // A node that has run needs no list, and writes a damaged one anew.
+        // A node that has run before does not need the list, and rewrites a damaged one.
         read if folder.with_file_name("identity").exists() => {
             read.ok().flatten().filter(|text| !text.contains('\0')).unwrap_or_default()
         }
@@ -92,11 +101,11 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let flags_end = all.len() + given.len() - 1;
     all.extend(given);
     let is_told = values.is_given("join") || !values.text("disco-mode").is_empty();
-    // Others may join before the founder has loaded its backup. It still needs `-auto-restore`
-    // then.
+    // Other nodes may join before the first node has loaded its backup, in which case that node
+    // still needs `-auto-restore`.
     let restores = ["identity", "restore"].iter().all(|name| folder.with_file_name(name).exists());
     if !others.is_empty() && !is_told && !restores {
-        // A member gets its data from the others, and must not begin a cluster with a backup.
+        // A member gets its data from the others, and must not start a cluster from a backup.
         let end = flags_end - usize::from(all[..flags_end].last().is_some_and(|word| word == "--"));
         let join = format!("-join={}", others.join(","));
         all.splice(end..end, [join.into(), "-auto-restore=".into()]);
@@ -104,7 +113,8 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     Ok(all)
 }
 
-/// Fails if the client's file shows that the whole folder of the set-up is gone.
+/// Fails if the client's file shows that the node was set up, although the set-up directory is
+/// gone.
 fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> {
     let client = folder.with_file_name(CLIENT);
     let text = fs::read_to_string(&client).unwrap_or_default();
@@ -119,24 +129,25 @@ fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> 
     )))
 }
 
-/// The flag of a line, without its dash.
+/// Returns the name of the flag on a line, without its dash.
 pub(crate) fn name_of(line: &str) -> &str {
     line.trim().split(SEPARATORS).next().unwrap_or_default().trim_start_matches('-')
 }
 
-/// Writes `-name value` and `-name = value` as `-name=value`.
+/// Rewrites `-name value` and `-name = value` as `-name=value`.
 pub(crate) fn normalised(line: &str) -> String {
     spaced(line).map_or(line.to_owned(), |(flag, value)| format!("{flag}={value}"))
 }
 
-/// The flag and the value of a line that has a space behind the flag.
+/// Returns the flag and the value if the line has white space after the flag.
 fn spaced(line: &str) -> Option<(&str, &str)> {
     let (flag, rest) = line.split_at(line.find(SEPARATORS)?);
     let value = rest.trim_start().strip_prefix('=').unwrap_or(rest).trim_start();
     (flag.starts_with('-') && !rest.starts_with('=')).then_some((flag, value))
 }
 
-/// Whether quotes, a comment or a second flag of a pasted command would become part of a value.
+/// Whether the line looks like a pasted shell command, whose quotes, comment or second flag would
+/// become part of the value.
 fn is_for_shell(line: &str) -> bool {
     spaced(line).is_some_and(|(_, value)| {
         let mut later_words = value.split_whitespace().skip(1);
@@ -145,7 +156,8 @@ fn is_for_shell(line: &str) -> bool {
     })
 }
 
-/// The securing flags that a file does not set. A file that ends with `=` has lost that value.
+/// Returns the security flags that a file does not set. If the file ends with `=`, its last value
+/// is assumed to have been cut off.
 pub(crate) fn lacking(text: &str) -> Vec<&'static str> {
     let text = if text.ends_with('=') { whole_lines(text) } else { text };
     SECURING.into_iter().filter(|flag| !sets(text, flag)).collect()
@@ -159,7 +171,8 @@ fn whole_lines(text: &str) -> &str {
     text.rsplit_once('\n').map_or("", |(whole, _)| whole)
 }
 
-/// Puts what is left of an incomplete file over the `first` flags.
+/// If security flags are missing from `text`, returns the flags in `base` overridden by the intact
+/// lines of `text`. Otherwise returns `text` unchanged.
 pub(crate) fn repaired(text: &str, first: &str) -> String {
     if lacking(text).is_empty() {
         return text.to_owned();
@@ -170,14 +183,15 @@ pub(crate) fn repaired(text: &str, first: &str) -> String {
         .fold(first.to_owned(), |all, line| with_line(&all, line))
 }
 
-/// Sets a flag. The securing ones come last, so a file that has lost its end lacks one of them.
+/// Returns `text` with the line `new` added, replacing any line for the same flag. The security
+/// flags are put last, so that a truncated file is missing one of them.
 pub(crate) fn with_line(text: &str, new: &str) -> String {
     let all = text.lines().filter(|line| name_of(line) != name_of(new)).chain([new]);
     let (last, first): (Vec<_>, Vec<_>) = all.partition(|line| SECURING.contains(&name_of(line)));
     first.into_iter().chain(last).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The remembered flags to which a command line gives another value.
+/// Returns the names of the remembered flags to which the command line gives a different value.
 pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
     let (given, _) = split(given).ok().flatten().unwrap_or_default();
     let differs = |line: &&String| {
@@ -186,17 +200,18 @@ pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
     given.iter().filter(differs).map(|line| name_of(line).to_owned()).collect()
 }
 
-/// The values that may name a file which only a start reads, each with its flag.
+/// Returns each flag whose value may be a file that is read only at startup, with that value.
 pub(crate) fn files_of_a_start(
     values: &FlagValues,
 ) -> impl Iterator<Item = (&'static str, PathBuf)> {
     READ_AT_START.into_iter().filter_map(|flag| Some((flag, values.optional(flag)?)))
 }
 
-/// The lines to remember, and the words after the flags.
+/// The lines to remember, and the arguments after the flags.
 type SplitArguments = (Vec<String>, Vec<OsString>);
 
-/// Splits a command line, and makes its paths absolute. Returns `None` if it asks for help.
+/// Splits a command line into lines to remember, with absolute paths, and the remaining arguments.
+/// Returns `None` if it requests help.
 pub(crate) fn split(given: &[OsString]) -> Result<Option<SplitArguments>, Failure> {
     let ServerArguments { values, rest, wants_help } =
         ServerArguments::read(given.iter().cloned())?;
@@ -212,7 +227,8 @@ pub(crate) fn split(given: &[OsString]) -> Result<Option<SplitArguments>, Failur
             _ if MAY_NAME_FILES.contains(&name) => {
                 text.split(',').map(absolute).collect::<Vec<_>>().join(",")
             }
-            // Only without a host may the advertised address be left to each start.
+            // Drop the wildcard host, because only an empty host lets each start choose the
+            // advertised address.
             "http-addr" | "raft-addr" => text.strip_prefix("0.0.0.0").unwrap_or(&text).to_owned(),
             _ => text,
         };
@@ -226,7 +242,8 @@ pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Makes a path relative to the folder of the set-up, so that a data directory can move.
+/// Resolves a relative path in a line against the set-up directory, so that a data directory can be
+/// moved.
 pub(crate) fn anchored(line: &str, folder: &Path) -> OsString {
     let line = &normalised(line);
     match line.split_once('=') {
@@ -249,7 +266,7 @@ fn read(path: &Path) -> Result<Option<String>, Failure> {
     let is_needed = |kind| path.ends_with(FLAGS) || kind != io::ErrorKind::NotFound;
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
-        // Without its flags, a node that was set up would start open to everybody.
+        // Fail, because without its flags a node that was set up would start open to everybody.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && folder.exists() => {
             let directory = folder.parent().unwrap_or(folder).display();
             Err(fatal(format!(

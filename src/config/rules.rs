@@ -14,14 +14,14 @@ use super::flags::{self, FlagKind};
 use crate::duration::Span;
 use crate::util::target_url::TargetUrl;
 
-/// No token of `init` is shorter.
+/// The minimum length of a token from `init`.
 const TOKEN_BYTES_MIN: usize = 64;
 
 /// Flags that must be set together.
 const PAIRS: &[(&str, &str)] =
     &[("http-cert", "http-key"), ("node-cert", "node-key"), ("otlp-cert", "otlp-key")];
 
-/// A flag, the flag that it needs, and the end of the message.
+/// Each row is a flag, the flag that it requires, and the end of the error message.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("join-as", "auth", ", where the user's password is"),
     ("cdc-as", "auth", ", where the user's password is"),
@@ -121,7 +121,7 @@ fn check_addresses(values: &FlagValues) -> Checked<Addresses> {
     let http = parse(http, "HTTP bind address not valid", "HTTP bind address not valid")?;
     let invalid = "HTTP advertised HTTP address not valid";
     let mut http_advertised = parse(http_advertised, invalid, invalid)?;
-    // In this mode the server replaces a wildcard by the address of an interface.
+    // In the mode `lan`, the server replaces a wildcard with the address of an interface.
     let is_lan = discovery::is_lan(values);
     if http.is_unspecified() && !is_lan && !values.has("http-adv-addr") {
         let system = rustix::system::uname();
@@ -146,7 +146,8 @@ fn check_routable(advertised: &Address, kind: &str, is_lan: bool) -> Checked<()>
     ensure(is_lan || !advertised.is_unspecified(), refusal)
 }
 
-/// The host by which other machines know this one: that of its Raft address, or else its name.
+/// The host by which other machines can reach this one: the host of its Raft address, or else its
+/// host name.
 fn public_host(raft_advertised: &str, machine: &str) -> Option<String> {
     let candidates = [raft_advertised.parse::<Address>(), format!("{machine}:0").parse()];
     let is_public = |address: &Address| {
@@ -177,7 +178,8 @@ fn check_cluster(values: &FlagValues) -> Checked<()> {
     for text in join_list(join).filter(|text| !is_url_without_port(text)) {
         let is_address = Address::from_str(text)
             .is_ok_and(|address| !address.host.is_empty() && address.port > 0);
-        // A token of `init` must not reach a log.
+        // Do not quote a token from `init` in the error, because it is a secret that must not reach
+        // a log.
         let is_no_token =
             is_address || !text.starts_with("quorlite") || text.len() < TOKEN_BYTES_MIN;
         ensure(is_no_token, "-join takes addresses; for a token, run: quorlited join TOKEN DIR")?;
@@ -213,7 +215,8 @@ pub(super) fn join_urls(values: &FlagValues) -> impl Iterator<Item = &str> {
     join_list(values.text("join")).filter(|text| is_url_without_port(text))
 }
 
-/// Go reads `http://host` as the host `http` and a port, so rqlite starts with it.
+/// Whether this is a URL without a port. Go reads `http://host` as the host `http` and a port, so
+/// rqlite starts with such a value.
 fn is_url_without_port(text: &str) -> bool {
     has_scheme(text) && text.matches(':').count() == 1
 }

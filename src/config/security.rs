@@ -1,7 +1,9 @@
-//! Flags for authentication and TLS.
+//! Reads the flags for authentication, TLS and the cluster secret, and warns about unprotected
+//! addresses.
 //!
-//! Only paths are stored here, because the files may change while the node runs.
-//! The cluster's secret is read at once. It must never appear in logs or `Debug` output.
+//! For users and certificates only the paths are stored, because the files may change while the
+//! node runs. The cluster secret is read immediately, and must never appear in logs or `Debug`
+//! output.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,10 +12,10 @@ use super::address::Address;
 use super::arguments::{Failure, FlagValues, fatal};
 use super::rules::Addresses;
 
-/// A shorter secret could be guessed.
+/// The minimum length of the cluster secret. A shorter one could be guessed.
 const BYTES_MIN: usize = 16;
 
-/// A longer file is probably the wrong one.
+/// The maximum length of the cluster secret. A longer file is probably the wrong file.
 const BYTES_MAX: usize = 4096;
 
 /// Value of `-cluster-secret-also` that accepts nodes without a secret.
@@ -60,7 +62,8 @@ impl Tls {
         if self.identity.is_some() { "https" } else { "http" }
     }
 
-    /// Reads the flags that both listeners have. `listener` is how their names begin.
+    /// Reads the flags that both listeners have. `listener` is the prefix of their names: `http` or
+    /// `node`.
     pub(super) fn of(listener: &str, values: &FlagValues) -> Self {
         Self {
             verifies_clients: values.switch(&format!("{listener}-verify-client")),
@@ -69,7 +72,7 @@ impl Tls {
         }
     }
 
-    /// Reads the three flags for files whose names begin with `user`.
+    /// Reads the three flags for certificate files whose names begin with `prefix`.
     pub(super) fn of_files(user: &str, values: &FlagValues) -> Self {
         let file = |name| values.optional(&format!("{user}-{name}"));
         let identity =
@@ -78,7 +81,7 @@ impl Tls {
     }
 }
 
-/// Returns startup warnings about addresses that other machines reach, and that lack protection.
+/// Returns startup warnings about unprotected addresses that other machines can reach.
 pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> Vec<String> {
     let Addresses { http, raft, .. } = addresses;
     let knows_nodes = values.has("cluster-secret") || values.switch("node-verify-client");

@@ -1,6 +1,7 @@
-//! One key in Consul, through `/v1/kv`.
+//! The discovery mode `consul-kv`: a `Register` (a key with compare-and-swap that the nodes share)
+//! in Consul, accessed through `/v1/kv`.
 //!
-//! Consul's environment variables are the defaults, as in the client library that rqlite uses.
+//! Consul's environment variables supply the defaults, as in the client library that rqlite uses.
 
 use std::path::Path;
 
@@ -19,7 +20,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'
 pub(super) struct Consul {
     endpoint: KvEndpoint,
     key: String,
-    /// The path and the common parameters, ready for one more parameter.
+    /// The request path with the common query parameters, to which one more parameter can be
+    /// appended.
     target: String,
     token: ConsulToken,
     login: Option<String>,
@@ -75,7 +77,8 @@ impl Register for Consul {
         let pair = &response.json()[0];
         match (response.status, pair["ModifyIndex"].as_u64().zip(web::decode(&pair["Value"]))) {
             (200, Some(found)) => Ok(Some(found)),
-            // The 404 of a wrong server is harmless: a node founds only after it has read its key.
+            // A 404 from a wrong server is harmless, because a node creates a cluster only after it
+            // has read back its own key.
             (404, _) => Ok(None),
             _ => Err(self.endpoint.unexpected(&response).into()),
         }
@@ -91,7 +94,8 @@ impl Register for Consul {
     }
 }
 
-/// A file comes before a token, and the configuration comes before the environment.
+/// The source of the ACL token. A token file takes precedence over a literal token, and the
+/// configuration over the environment.
 struct ConsulToken {
     file: Option<String>,
     given: Option<String>,
@@ -109,7 +113,7 @@ impl ConsulToken {
         Ok(token)
     }
 
-    /// Reads the file each time, because tokens are replaced while nodes run.
+    /// Returns the token. The file is read each time, because tokens are replaced while nodes run.
     fn read(&self) -> Result<Option<String>, KvRequestError> {
         let Some(file) = &self.file else { return Ok(self.given.clone()) };
         let text = text::read(Path::new(file));

@@ -1,7 +1,8 @@
-//! Lists the nodes by the address records of a name, or by SRV records.
+//! The discovery modes `dns` and `dns-srv`, which list the nodes by the address records of a name
+//! or by SRV records.
 //!
-//! `getaddrinfo` gives no SRV records, so the name servers of `/etc/resolv.conf` are asked
-//! directly.
+//! `getaddrinfo` does not return SRV records, so a minimal resolver here queries the name servers
+//! in `/etc/resolv.conf` directly.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
@@ -20,12 +21,12 @@ use crate::os;
 /// rqlite's default for the name and for the service.
 const DEFAULT: &str = "rqlite";
 
-/// The variable whose addresses replace the lookup.
+/// The environment variable whose addresses are used instead of a lookup.
 const OVERRIDE: &str = "RQLITE_DISCO_DNS_HOSTS";
 
 const PORT: u16 = 53;
 
-/// The wait for one server, as in the C library.
+/// The timeout for one name server, as in the C library.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// A datagram has 512 bytes at most (RFC 1035, 4.2.1), but some servers send more.
@@ -88,7 +89,8 @@ impl List for SrvRecords {
     fn addresses(&self) -> Result<Vec<String>, String> {
         let targets = Resolver::of_system().services(&self.0);
         let targets = targets.map_err(|why| format!("cannot look up {}: {why}", self.0))?;
-        // A target without an address stays in the list, where it counts as a silent node.
+        // A target that does not resolve stays in the list, where it counts as a node that does not
+        // respond.
         let addresses = targets.into_iter().flat_map(|(host, port)| {
             look_up(&host, port).unwrap_or_else(|_| vec![format!("{host}:{port}")])
         });
@@ -122,7 +124,8 @@ pub(super) enum SrvLookupError {
 }
 
 impl Resolver {
-    /// Reads the file anew, because DHCP may write it after the node has started.
+    /// Reads `/etc/resolv.conf`. This is done for each lookup, because DHCP may write the file
+    /// after the node has started.
     fn of_system() -> Self {
         Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
@@ -197,7 +200,7 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<SrvTargets> {
         return Err(io::Error::other(format!("it answers {:?}", reply.rcode())));
     }
     let targets = reply.answers.iter().filter_map(|record| match &record.rdata {
-        // The root as target means that there is no service (RFC 2782).
+        // A target of "." means that the service is not available (RFC 2782).
         RData::SRV(found) if !found.target.get_labels().is_empty() => {
             Some((found.target.to_string(), found.port))
         }

@@ -1,6 +1,7 @@
-//! One key in etcd 3.4 or later, through its JSON gateway.
+//! The discovery mode `etcd-kv`: a `Register` (a key with compare-and-swap that the nodes share) in
+//! etcd 3.4 or later, accessed through its JSON gateway.
 //!
-//! The gateway writes bytes in base64 and 64-bit numbers as strings. It omits empty fields.
+//! The gateway encodes bytes in base64 and 64-bit numbers as strings, and omits empty fields.
 
 use std::sync::Mutex;
 
@@ -14,7 +15,7 @@ use crate::fields::{ConfigError, Fields, whole};
 use crate::node::Register;
 use crate::os;
 
-/// Settings of the gRPC client that rqlite uses.
+/// Settings of the gRPC client that rqlite uses. They are accepted, but have no effect.
 const GRPC_SETTINGS: [&str; 10] = [
     "auto-sync-interval",
     "backoff-jitter-fraction",
@@ -28,7 +29,7 @@ const GRPC_SETTINGS: [&str; 10] = [
     "reject-old-cluster",
 ];
 
-/// What a server without users says to a login.
+/// The error with which a server that has no users rejects a login.
 const NO_LOGIN: &str = "authentication is not enabled";
 
 pub(super) struct Etcd {
@@ -36,7 +37,8 @@ pub(super) struct Etcd {
     key: String,
     /// The body of the request for a token.
     login: Option<Value>,
-    /// The endpoint that answered last, and its token. The token is kept because a login is slow.
+    /// The index of the endpoint that responded last, and its token. The token is kept because a
+    /// login is slow.
     session: Mutex<Option<(usize, Option<String>)>>,
     _tls: KvTls,
 }
@@ -75,7 +77,8 @@ impl Etcd {
         Ok(Self { endpoints, key, login, session: Mutex::default(), _tls: tls })
     }
 
-    /// Uses the last session, or else tries every endpoint. Both requests are safe to repeat.
+    /// Sends a request with the last session, and otherwise tries every endpoint. Both kinds of
+    /// request that we send are safe to repeat.
     fn call(&self, path: &str, body: &Value) -> Result<Value, KvRequestError> {
         let mut session = os::lock(&self.session);
         let mut first = 0;
@@ -134,7 +137,8 @@ impl Register for Etcd {
     }
 }
 
-/// Reads `tls_config`, and `TLS`, which is what JSON can express of Go's TLS settings.
+/// Reads `tls_config`, and also `TLS`, which has the parts of Go's TLS settings that JSON can
+/// express.
 fn read_tls(outer: &mut Fields) -> Result<KvTls, ConfigError> {
     let mut tls = KvTls::read(outer, &|_| None)?;
     let mut fields = outer.section("TLS", "in TLS")?;
@@ -164,7 +168,7 @@ fn post(
     })
 }
 
-/// What to do about a setup in which etcd serves gRPC, but its gateway does not work.
+/// Returns advice for a set-up in which etcd serves gRPC, but its JSON gateway does not work.
 fn remedy(status: u16, text: &str) -> Option<&'static str> {
     match status {
         400 if text.contains("CommonName") => Some(
@@ -187,7 +191,7 @@ fn remedy(status: u16, text: &str) -> Option<&'static str> {
 mod tests {
     use super::remedy;
 
-    /// The answers are those of etcd 3.4.23.
+    /// These responses were recorded from etcd 3.4.23.
     #[test]
     fn a_gateway_that_does_not_work_has_a_remedy() {
         for (status, text, word) in [

@@ -1,16 +1,17 @@
-//! Lists the nodes on this machine's network segments by multicast DNS (RFC 6762).
+//! Discovers the nodes on this host's network segments by multicast DNS (RFC 6762).
 //!
-//! A node asks only while it looks for its cluster, and the thread `lan` only answers. A healthy
-//! cluster therefore sends nothing. Only holders of the cluster's secret can make or read the
-//! messages.
+//! A node sends queries only while it is looking for its cluster, and the thread `lan` only answers
+//! them, so a healthy cluster sends nothing. Only holders of the cluster secret can create or read
+//! the messages.
 //!
-//! A question asks for the TXT record of `<challenge>._quorlite._tcp.local`. The challenge is an
-//! empty sealed message in hexadecimal. The record is the node's Raft address, padded to a fixed
-//! length, sealed together with that name, in base64. A sealed message is a random nonce followed
-//! by the output of ChaCha20-Poly1305.
+//! A *sealed* message is a random nonce followed by the output of ChaCha20-Poly1305. A query
+//! requests the TXT record of `<challenge>._quorlite._tcp.local`, where the challenge is an empty
+//! sealed message in hexadecimal. The record is the node's Raft address, padded to a fixed length,
+//! sealed with that name as associated data, and encoded in base64.
 //!
-//! A node presents the secret to every address that it calls. So the address comes from inside the
-//! seal and never from the packet's header, and an answer counts only for its own question.
+//! A node presents the secret to every address that it connects to. The address is therefore taken
+//! from the sealed message and never from the packet's header, and an answer is valid only for the
+//! query that it responds to.
 
 use std::io;
 use std::net::{
@@ -42,24 +43,25 @@ const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 /// Interval between the answering thread's checks for new interfaces and addresses.
 const LINKS_EVERY: Duration = Duration::from_secs(2);
 
-/// Our messages are shorter. Longer ones belong to other programs.
+/// The receive buffer's size. Our messages are shorter, so longer ones belong to other programs.
 const MESSAGE_BYTES_MAX: usize = 512;
 
-/// How long answers to each question of a lookup are collected. There are two, because multicast
-/// loses packets. RFC 6762, section 5.2, wants a second between questions, and a node pauses half
-/// a second between lookups. Wi-Fi holds multicast back for a few beacons.
+/// How long answers are collected after each query of a lookup. A lookup sends two queries, because
+/// multicast loses packets. RFC 6762, section 5.2, requires a second between queries, and a node
+/// pauses half a second between lookups. Wi-Fi delays multicast packets by a few beacon intervals.
 const LISTEN_FOR: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(500)];
 
-/// Pause after an answer or a failure, so that replayed questions cannot cause a flood.
+/// The pause after an answer or a failure, so that replayed queries cannot cause a flood.
 const PAUSE: Duration = Duration::from_millis(10);
 
 const SERVICE: &str = "._quorlite._tcp.local";
 
-/// With its seal and in base64, this fits the 255 bytes of a TXT string.
+/// The length to which addresses are padded. Sealed and in base64, this fits the 255 bytes of a TXT
+/// string.
 const ADDRESS_BYTES_MAX: usize = 152;
 
-/// No name is asked twice, so caches should drop the record. 0 would mean that the record is
-/// withdrawn.
+/// The record's TTL. No name is queried twice, so caches should drop the record, but 0 would mean
+/// that the record is withdrawn.
 const LIFETIME_SECONDS: u32 = 1;
 
 pub(crate) struct Lan {
@@ -67,16 +69,16 @@ pub(crate) struct Lan {
     links: LanLinks,
 }
 
-/// Lists the links of this moment.
+/// A function that lists the current links.
 type LanLinks = Arc<dyn Fn() -> Vec<LanLink> + Send + Sync>;
 
-/// One address of this machine at which it asks and answers.
+/// One address of this host, on which it sends queries and answers them.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct LanLink {
     pub(crate) ip: IpAddr,
     /// The index of the interface, which only IPv6 needs.
     pub(crate) interface: u32,
-    /// The Raft address in the answers.
+    /// The Raft address that answers on this link contain.
     pub(crate) address: String,
 }
 
@@ -112,8 +114,8 @@ impl Lan {
             .map_err(|error| NoMulticast(interface.into(), error).into())
     }
 
-    /// Starts the thread that answers. It owns nothing durable and ends with the process. Questions
-    /// use the first of `secrets`.
+    /// Starts the thread that answers queries. The thread owns nothing durable and ends with the
+    /// process. Our own queries use the first of `secrets`, and answers accept any of them.
     pub(crate) fn on(links: LanLinks, secrets: &[&[u8]], name: &str) -> io::Result<Self> {
         let keys: Vec<_> = secrets.iter().map(|secret| LanKey::new(secret, name)).collect();
         let lan = Self { key: LanKey::new(secrets[0], name), links: Arc::clone(&links) };
@@ -149,11 +151,11 @@ type OpenLink = (LanLink, UdpSocket);
 fn answer(links: &LanLinks, keys: &[LanKey]) {
     let mut sockets = Vec::new();
     loop {
-        // The next round tries a failed link again.
+        // A link that fails to open is retried in the next round.
         open_all(links, &mut sockets);
         receive(&sockets, LINKS_EVERY, &mut |(link, socket), packet| {
             if let Some(packet) = keys.iter().find_map(|key| key.answer(packet, &link.address)) {
-                // The other node asks again if this fails.
+                // A failure is ignored, because the other node repeats its query.
                 socket.send_to(&packet, link.group()).ok();
                 std::thread::sleep(PAUSE);
             }
@@ -161,7 +163,7 @@ fn answer(links: &LanLinks, keys: &[LanKey]) {
     }
 }
 
-/// Makes `sockets` follow the links. Returns the last failure.
+/// Opens and closes sockets so that `sockets` matches the current links. Returns the last failure.
 fn open_all(links: &LanLinks, sockets: &mut Vec<OpenLink>) -> Option<NoMulticast> {
     let (mut wanted, mut failure) = (links(), None);
     sockets.retain(|(link, _)| wanted.contains(link));
@@ -175,7 +177,7 @@ fn open_all(links: &LanLinks, sockets: &mut Vec<OpenLink>) -> Option<NoMulticast
     failure
 }
 
-/// Passes on every packet that arrives within `time`.
+/// Calls `handle` for every packet that arrives within `time`.
 fn receive(sockets: &[OpenLink], time: Duration, take: &mut dyn FnMut(&OpenLink, &[u8])) {
     let (end, mut buffer) = (Instant::now() + time, [0; MESSAGE_BYTES_MAX]);
     let mut polled: Vec<_> = sockets.iter().map(|it| PollFd::new(&it.1, PollFlags::IN)).collect();
@@ -205,14 +207,14 @@ impl LanLink {
         socket.set_nonblocking(true)?;
         // A socket on the wildcard address would take unicast packets away from avahi.
         socket.bind(&self.group().into())?;
-        // RFC 6762, section 11, wants 255 hops. Routers never forward these groups.
+        // RFC 6762, section 11, requires a hop limit of 255. Routers never forward these groups.
         if let IpAddr::V4(ip) = self.ip {
             socket.join_multicast_v4(GROUP.ip(), &ip)?;
             socket.set_multicast_all_v4(false)?;
             socket.set_multicast_if_v4(&ip)?;
             socket.set_multicast_ttl_v4(255)?;
         } else {
-            // The scope of the group has bound the socket to the interface.
+            // The scope id of the group address has already bound the socket to the interface.
             socket.join_multicast_v6(&GROUP_V6, self.interface)?;
             socket.set_multicast_hops_v6(255)?;
         }
@@ -220,8 +222,9 @@ impl LanLink {
     }
 }
 
-/// Picks the interface and returns its address: the named one, that of the Raft address, that of
-/// the route, or the first that is up.
+/// Chooses the network interface and returns its IPv4 address. In order of preference, this is the
+/// configured interface, the one with the Raft address, the one that multicast is routed through,
+/// or the first that is up.
 pub(super) fn interface(
     fields: &mut Fields,
     config: &Config,
@@ -258,7 +261,8 @@ struct LanQuery {
 }
 
 impl LanKey {
-    /// Derives the key. The hash that nodes send to each other does not reveal it.
+    /// Derives the key from the secret. The hash of the secret that nodes send to each other does
+    /// not reveal this key.
     fn new(secret: &[u8], cluster_name: &str) -> Self {
         let extracted = Salt::new(HKDF_SHA256, b"quorlite lan 1").extract(secret);
         let context = [cluster_name.as_bytes()];
@@ -276,7 +280,7 @@ impl LanKey {
         LanQuery { name, packet }
     }
 
-    /// Returns the answer if the packet is a question that was made with this key.
+    /// Returns the answer packet if `packet` is a query that was created with this key.
     fn answer(&self, packet: &[u8], address: &str) -> Option<Vec<u8>> {
         let asked = Packet::parse(packet).ok()?.questions.pop()?.qname;
         let digits = str::from_utf8(asked.as_bytes().next()?).ok()?;
@@ -292,7 +296,7 @@ impl LanKey {
         reply.build_bytes_vec().ok()
     }
 
-    /// Returns the address if the packet answers this very query.
+    /// Returns the Raft address in `packet` if it is an answer to exactly this query.
     fn address(&self, query: &LanQuery, packet: &[u8]) -> Option<String> {
         let RData::TXT(text) = Packet::parse(packet).ok()?.answers.pop()?.rdata else {
             return None;

@@ -1,13 +1,17 @@
-//! The clients of the discovery services (`-disco-mode`).
+//! Clients for the discovery services (`-disco-mode`), through which a starting node finds the
+//! other nodes.
 //!
-//! | mode | module | gives the node |
+//! A service either lists the addresses of nodes, or offers a *register*: a single key with
+//! compare-and-swap that the nodes share.
+//!
+//! | mode | module | provides |
 //! |---|---|---|
 //! | `dns`, `dns-srv` | `dns` | a [`List`] of addresses |
-//! | `lan` | `lan` | a [`List`] of the nodes that know the secret |
+//! | `lan` | `lan` | a [`List`] of the nodes that know the cluster secret |
 //! | `consul-kv`, `etcd-kv` | `consul`, `etcd`, `web` | a [`Register`] |
 //!
-//! Nothing here decides who founds or joins a cluster: `node::joining` does. Creating a client
-//! contacts no service, so a node starts while its service is down.
+//! The decision to create or join a cluster is made in `node::joining`, not here. Creating a client
+//! does not contact the service, so a node can start while its service is down.
 
 mod consul;
 mod dns;
@@ -105,6 +109,7 @@ impl<C> WithStatus<C> {
         Arc::new(Self { client, status: Arc::clone(status) })
     }
 
+    /// Records the error, or the time of the last successful contact, in the status.
     fn note<T, E: serde::Serialize>(&self, result: Result<T, E>) -> Result<T, E> {
         let mut status = os::lock(&self.status);
         if let Err(why) = &result {
@@ -154,7 +159,7 @@ fn read_fields(given: &str) -> Result<Fields, DiscoveryError> {
     Ok(Fields::new(CONFIG_LOCATION, value)?)
 }
 
-/// An unknown field is only a warning, because rqlite starts with it.
+/// Warns about unknown fields. They are not an error, because rqlite starts with them.
 fn finish(fields: Fields) {
     fields.finish().unwrap_or_else(|why| log::warn!("{why} has no effect"));
 }

@@ -1,4 +1,4 @@
-//! HTTP and TLS towards Consul and etcd.
+//! The HTTP client and the TLS settings that the Consul and etcd discovery modes share.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -20,10 +20,10 @@ use crate::fields::{ConfigError, Fields, forbid};
 use crate::tls::Trust;
 use crate::{outbound, proxy};
 
-/// Time limit of a request. It covers an election among the servers.
+/// The time limit of a request, which is long enough for an election among the service's servers.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(5);
 
-/// Size limit of a response. The key of a hundred voters needs a tenth of it.
+/// The size limit of a response. The value for a hundred voters needs a tenth of it.
 const RESPONSE_BYTES_MAX: u64 = 256 << 10;
 
 /// Size of each buffer of a connection. Requests and responses are small.
@@ -32,7 +32,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// How much of an error response the log shows.
 const SHOWN_CHARACTERS_MAX: usize = 200;
 
-/// One server.
+/// One server of the key-value store.
 pub(super) struct KvEndpoint {
     url: String,
     agent: Agent,
@@ -43,7 +43,7 @@ pub(super) struct KvResponse {
     pub(super) text: String,
 }
 
-/// Why a request has no usable answer. Another server may give one.
+/// Why a request got no usable response. Another server may still give one.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KvRequestError {
     #[error("cannot read the token in {0}: {1}")]
@@ -54,12 +54,12 @@ pub(crate) enum KvRequestError {
     Unexpected { url: String, status: u16, text: String },
     #[error("{0}: {1}")]
     Remedied(Box<KvRequestError>, &'static str),
-    /// The failure of each server. None is left to try.
+    /// Every server has failed. Holds the error of each.
     #[error("{}", .0.iter().map(Self::to_string).collect::<Vec<_>>().join("; "))]
     All(Vec<KvRequestError>),
 }
 
-/// A `Register` reports in words.
+/// The methods of `Register` report errors as strings.
 impl From<KvRequestError> for String {
     fn from(error: KvRequestError) -> Self {
         error.to_string()
@@ -67,7 +67,7 @@ impl From<KvRequestError> for String {
 }
 
 impl KvEndpoint {
-    /// `scheme` applies if the address has none.
+    /// Creates the client for one server. `scheme` applies if the address has none.
     pub(super) fn new(
         address: &str,
         scheme: &str,
@@ -127,7 +127,7 @@ impl KvResponse {
     }
 }
 
-/// Decodes the value of a key. Both stores omit an empty one.
+/// Decodes the base64 value of a key. Both stores omit an empty value.
 pub(super) fn decode(value: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(value.as_str().unwrap_or_default()).ok()
 }
@@ -136,12 +136,14 @@ pub(super) fn decode(value: &Value) -> Option<Vec<u8>> {
 #[derive(Default)]
 pub(super) struct KvTls {
     pub(super) trust: Trust,
-    /// [`Trust`] takes files. PEM from these fields is in memory files, so no key reaches a disk.
+    /// In-memory files with the PEM that was given directly in a field, each with the field's name.
+    /// [`Trust`] accepts only files, and this way no key reaches a disk.
     held: Vec<(&'static str, File)>,
 }
 
 impl KvTls {
-    /// `lookup` provides Consul's variables, which are the defaults.
+    /// Reads `tls_config`. `lookup` provides Consul's environment variables, which are the
+    /// defaults.
     pub(super) fn read(outer: &mut Fields, lookup: EnvLookup<'_>) -> Result<Self, ConfigError> {
         let mut fields = outer.section("tls_config", "in tls_config")?;
         let mut tls = Self::default();
@@ -189,6 +191,7 @@ impl KvTls {
         Ok(path.into())
     }
 
+    /// Replaces the paths of in-memory files in an error message with the names of their fields.
     fn explain(&self, why: String) -> String {
         self.held.iter().fold(why, |why, (field, file)| why.replace(&path_of(file), field))
     }

@@ -1,4 +1,8 @@
-//! Reads and makes keys. Files of keys have age's format: a key on each line, and `#` comments.
+//! Reads and generates the age keys with which backups are encrypted.
+//!
+//! A *recipient* is a public key, and an *identity* is the matching secret key. X25519 and
+//! post-quantum keys are supported; SSH keys and keys of age plug-ins are recognised only to give a
+//! helpful error. Key files have age's format: one key per line, and `#` comments.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,14 +21,14 @@ const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 /// The length of a public key that is not post-quantum.
 const PUBLIC_LENGTH: usize = 62;
 
-/// How the keys of SSH begin. Reading them would take RSA, AES and their crates.
+/// The prefixes of SSH keys. Supporting these keys would require RSA, AES and their crates.
 const SSH_PREFIXES: [&str; 5] =
     ["ssh-", "sk-ssh-", "ecdsa-sha2-", "-----BEGIN OPENSSH ", "-----BEGIN RSA "];
 
-/// This many characters tell an owner's keys apart. They are too few to encrypt with.
+/// This many characters distinguish a user's public keys, but are too few to encrypt with.
 const SHORT_LENGTH: usize = 14;
 
-/// Why keys cannot be used. No message repeats a secret key.
+/// The reason why keys cannot be used. No message contains a secret key.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeyError {
     #[error("cannot read the keys in {}: {error}", path.display())]
@@ -71,17 +75,18 @@ pub(crate) enum KeyError {
 #[derive(Clone)]
 pub(crate) struct Recipients(pub(super) Arc<[AgeKey<dyn age::Recipient + Send + Sync>]>);
 
-/// The secret keys that are tried on a file. The default has none.
+/// The secret keys that are tried when a file is decrypted. The default is empty.
 #[derive(Clone, Default)]
 pub(crate) struct Identities(pub(super) Arc<[AgeKey<dyn age::Identity + Send + Sync>]>);
 
-/// The keys of a target.
+/// The keys of a backup target.
 #[derive(Clone, Default)]
 pub(crate) struct EncryptionKeys {
-    /// `None`: new files are stored in clear.
+    /// `None` if new files are stored unencrypted.
     pub(crate) recipients: Option<Recipients>,
     pub(crate) identities: Identities,
-    /// The operator has asked for clear files, so they may follow encrypted ones.
+    /// The operator has explicitly turned encryption off, so unencrypted files may follow encrypted
+    /// ones.
     pub(crate) is_turned_off: bool,
 }
 
@@ -93,13 +98,14 @@ pub(crate) struct EncryptionKeys {
 pub(crate) struct WasEncrypted;
 
 impl EncryptionKeys {
-    /// Fails if clear files would follow encrypted ones although nobody has asked for that.
+    /// Fails if unencrypted files would follow encrypted ones although the operator has not
+    /// requested that. `was_encrypted` refers to the newest files at the target.
     pub(crate) fn may_follow(&self, was_encrypted: bool) -> Result<(), WasEncrypted> {
         let is_unset = self.recipients.is_none() && !self.is_turned_off;
         if was_encrypted && is_unset { Err(WasEncrypted) } else { Ok(()) }
     }
 
-    /// Whether new files cannot be opened with these keys.
+    /// Whether new files are encrypted but there is no secret key to read them back.
     pub(crate) fn lack_identity(&self) -> bool {
         self.recipients.is_some() && self.identities.is_empty()
     }
@@ -116,7 +122,8 @@ pub(super) struct AgeKey<K: ?Sized> {
 }
 
 impl Recipients {
-    /// Each of `given` is a public key, or the path of a file of them.
+    /// Parses recipients. Each item of `given` is a public key or the path of a file of public
+    /// keys.
     pub(crate) fn read(given: &[String]) -> Result<Self, KeyError> {
         let mut keys = Vec::new();
         for one in given.iter().map(|one| one.trim()) {
@@ -144,7 +151,7 @@ impl Recipients {
         Ok(Self(keys.into()))
     }
 
-    /// Whether this has the form of a public key, and not that of a path.
+    /// Whether this text has the form of a public key, as opposed to a path.
     pub(crate) fn is_like_key(given: &str) -> bool {
         given.starts_with(PUBLIC_PREFIX) && given.bytes().all(|it| it.is_ascii_alphanumeric())
     }
@@ -153,7 +160,8 @@ impl Recipients {
         self.0.iter().map(|key| key.public.as_str()).collect()
     }
 
-    /// The beginning of each key, sorted. It may be stored beside the files.
+    /// The first characters of each key, sorted. They are safe to store next to the encrypted
+    /// files.
     pub(crate) fn short_names(&self) -> Vec<String> {
         self.0.iter().map(|key| key.public.chars().take(SHORT_LENGTH).collect()).collect()
     }
@@ -193,7 +201,7 @@ impl Identities {
         self.0.is_empty()
     }
 
-    /// Whether one of these keys opens what is encrypted to `recipients`.
+    /// Whether one of these keys decrypts files that are encrypted to `recipients`.
     pub(crate) fn belong_to(&self, recipients: &Recipients) -> bool {
         self.0.iter().any(|own| recipients.0.iter().any(|other| other.public == own.public))
     }
@@ -205,7 +213,7 @@ pub(crate) struct GeneratedKeyPair {
     pub(crate) secret: String,
 }
 
-/// Makes a pair of keys. A post-quantum one needs version 1.3 of the program `age`.
+/// Generates a key pair. A post-quantum pair needs version 1.3 of the program `age`.
 #[expect(deprecated, reason = "the age of most distributions opens only these keys")]
 pub(crate) fn generate(is_post_quantum: bool) -> GeneratedKeyPair {
     let (public, secret) = if is_post_quantum {
@@ -229,7 +237,8 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// Fails for a key that only the program `age` can use.
 fn refuse_foreign(text: &str, name: impl FnOnce() -> String) -> Result<(), KeyError> {
-    // A plug-in's name ends with a 1. In a key of the usual length, that is a mistyped l.
+    // In a plug-in's key, a `1` follows the plug-in's name. In a key of the usual length, a `1` is
+    // more likely a mistyped `l`.
     let is_named = text.strip_prefix(PUBLIC_PREFIX).is_some_and(|rest| rest.contains('1'));
     let is_plugin =
         is_named && text.len() > PUBLIC_LENGTH && !text.starts_with(POST_QUANTUM_PREFIX);

@@ -1,11 +1,12 @@
-//! Encryption of backups in the age format, which the program `age` opens too.
+//! Encrypts and decrypts backups and archived log files in the age format, so that the standard
+//! program `age` can open them too.
 //!
-//! A *recipient* is a public key, and an *identity* is the secret key that belongs to it. All
-//! cryptography is the crate `age`'s.
+//! In age's terms, a *recipient* is a public key, and an *identity* is the matching secret key. A
+//! node needs only recipients to write backups. All cryptography is done by the crate `age`.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `keys` | reading and making keys |
+//! | `keys` | reading and generating keys |
 //! | `stream` | encrypting and decrypting streams |
 
 mod keys;

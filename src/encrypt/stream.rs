@@ -1,4 +1,10 @@
-//! Encrypts and decrypts streams, a chunk of 64 KiB at a time.
+//! Encrypts and decrypts streams in the age format, one chunk of 64 KiB at a time, so that memory
+//! use does not depend on the size of a backup.
+//!
+//! `Recipients` (public keys) encrypt, and `Identities` (secret keys) decrypt. Decryption passes
+//! unencrypted input through, so callers can read any backup in the same way. It also distinguishes
+//! damaged ciphertext from a failure of the source, so that a broken connection is never reported
+//! as a damaged backup.
 
 use std::io::{self, BufRead as _, BufReader, Chain, Cursor, Read, Write};
 
@@ -11,13 +17,13 @@ use super::keys::{Identities, Recipients};
 const MAGIC: &[u8] = b"age-encryption.org/";
 const ARMOR: &[u8] = b"-----BEGIN AGE ENCR";
 
-/// [`is_encrypted`] needs this much of a file.
+/// The number of leading bytes that [`is_encrypted`] needs.
 pub(crate) const START_BYTES: usize = MAGIC.len();
 
 /// The size of age's chunks.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// The header is held in memory. This is room for 600 post-quantum recipients.
+/// Limit on the header, which is held in memory. It is enough for 600 post-quantum recipients.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
 
 /// Whether a file that begins with these bytes is in the age format.
@@ -25,7 +31,8 @@ pub(crate) fn is_encrypted(start: &[u8]) -> bool {
     start.starts_with(MAGIC) || start.starts_with(ARMOR)
 }
 
-/// Why an encrypted file does not open. The words follow its name.
+/// The reason why an encrypted file cannot be opened. Each message is meant to follow the file's
+/// name.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecryptionError {
     #[error("is encrypted. Name the file of its secret key with --identity")]
@@ -55,14 +62,15 @@ impl DecryptionError {
 struct CorruptCiphertext;
 
 impl Recipients {
-    /// Encrypts what is written to the result. Without its `finish`, the file does not open.
+    /// Returns a writer that encrypts into `output`. The caller must call its `finish`, or the file
+    /// cannot be decrypted.
     pub(crate) fn encrypt_into<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
         let keys = self.0.iter().map(|it| &*it.key as &dyn age::Recipient);
         let unusable = |_| io::Error::other("cannot encrypt to these recipients: make new keys");
         Encryptor::with_recipients(keys).map_err(unusable)?.wrap_output(output)
     }
 
-    /// Returns `source` encrypted.
+    /// Returns a reader that yields `source` encrypted.
     pub(crate) fn encrypt<R: Read>(&self, source: R) -> io::Result<EncryptingReader<R>> {
         let (sender, chunks) = unbounded();
         let writer = Some(self.encrypt_into(ChunkSender(sender))?);
@@ -70,7 +78,8 @@ impl Recipients {
     }
 }
 
-/// Takes the output of the crate, which encrypts only into a writer that it owns.
+/// Passes ciphertext to `EncryptingReader` through a channel, because the crate `age` only encrypts
+/// into a writer that it owns.
 struct ChunkSender(Sender<Vec<u8>>);
 
 impl Write for ChunkSender {
@@ -116,16 +125,18 @@ type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
 
 type DecryptingReader<R> = StreamReader<TaggedSource<Peeked<BufReader<R>>>>;
 
-/// The clear content of a file.
+/// Reads the plaintext of a file that may or may not be encrypted.
 pub(crate) enum PlaintextReader<R> {
     Clear(Peeked<R>),
-    /// `None` after damage, which the crate would report only once.
+    /// Becomes `None` after damage, so that every later read fails too. The crate `age` would
+    /// report the damage only once.
     EncryptingReader(Option<Box<DecryptingReader<R>>>),
 }
 
 impl Identities {
-    /// Decrypts `source` if it is encrypted, and passes it on otherwise. No changed byte is ever
-    /// returned, but damage shows only when it is reached: see [`DecryptionError::is_damage`].
+    /// Decrypts `source` if it is encrypted, and passes it through otherwise. No altered byte is
+    /// ever returned, but damage is only detected when a read reaches it: see
+    /// [`DecryptionError::is_damage`].
     pub(crate) fn open<R: Read>(
         &self,
         mut source: R,
@@ -186,7 +197,7 @@ impl<R: Read> Read for PlaintextReader<R> {
     }
 }
 
-/// Tags the errors of a source, so that a broken connection is not taken for corruption.
+/// Tags the errors of a source, so that a broken connection is not mistaken for corruption.
 pub(crate) struct TaggedSource<R>(R);
 
 #[derive(Debug, thiserror::Error)]
@@ -197,6 +208,8 @@ fn tag_error(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), TaggedSourceError(error))
 }
 
+/// Returns the original error if `error` came from the source, and `None` if it came from
+/// decryption.
 fn of_source(error: io::Error) -> Option<io::Error> {
     error.downcast::<TaggedSourceError>().ok().map(|marked| marked.0)
 }

@@ -1,4 +1,4 @@
-//! Tests of keys and streams.
+//! Tests the parsing of age keys, and the encryption and decryption of streams.
 
 use std::fs;
 use std::io::{self, Read};

@@ -1,11 +1,11 @@
-//! Checks a library's ELF header (elf(5)) before it is loaded.
+//! Checks the ELF header (see elf(5)) of a SQLite extension before it is loaded.
 //!
-//! The system's loader calls a library for another processor "not found", and crashes on a
-//! truncated one.
+//! This gives useful errors where the system's loader does not: it reports a library for another
+//! processor as "not found", and crashes on a truncated one.
 
 /// The first bytes of every library.
 pub(super) const MAGIC: &[u8] = b"\x7fELF";
-/// The size of the header on 64 bits, which is the larger one.
+/// The size of the 64-bit header, which is larger than the 32-bit one.
 pub(super) const HEADER_BYTES: u64 = 64;
 /// Values of `e_machine`, with Rust's names.
 const MACHINES: [(u64, &str); 5] =
@@ -22,7 +22,7 @@ pub(super) enum BadLibrary {
     Processor { other: &'static str, own: &'static str },
 }
 
-/// Checks a library of `length` bytes for the processor `own`.
+/// Checks that a library of `length` bytes is complete and was built for the processor `own`.
 pub(super) fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result<(), BadLibrary> {
     if !header.starts_with(MAGIC) {
         return Err(BadLibrary::NotElf);

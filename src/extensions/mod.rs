@@ -1,10 +1,10 @@
-//! `-extensions-path`: finds SQLite extensions and loads them at startup.
+//! Finds the SQLite extensions given by `-extensions-path`, and loads them at startup.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `sources` | files, folders, zip and tar.gz |
-//! | `elf` | explains why a library cannot run here |
-//! | `monitor` | reports members that have other extensions |
+//! | `sources` | finds libraries in files, directories, zip and tar.gz archives |
+//! | `elf` | explains why a library cannot run on this host |
+//! | `monitor` | reports members that have different extensions |
 
 mod elf;
 mod monitor;
@@ -17,7 +17,8 @@ use crate::storage::lock::{DirectoryLock, LockError};
 
 pub(crate) use monitor::ExtensionMonitor;
 
-/// The folder of the data directory for extensions. Only its subfolder `unpacked` is ours.
+/// The directory for extensions within the data directory. We write only to its subdirectory
+/// `unpacked`.
 pub(crate) const FOLDER: &str = "extensions";
 
 /// Why the program cannot start with its extensions.
@@ -41,7 +42,7 @@ pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), ExtensionL
     if paths.is_empty() {
         return Ok(());
     }
-    // A running node may use the unpacked files.
+    // Lock the data directory first, because a running node may be using the unpacked files.
     let _lock = DirectoryLock::take(directory)?;
     enable(paths, Some(&directory.join(FOLDER).join("unpacked")))?;
     log::info!("loaded extensions: {}", db::extensions::names().join(", "));

@@ -1,6 +1,8 @@
-//! Reports members that have other extensions than this node.
+//! Reports cluster members whose SQLite extensions differ from this node's.
 //!
-//! Such a node replicates correctly, so its lack would show only when it serves a query or leads.
+//! Such a member replicates correctly, because followers apply pages and run no SQL. Without this
+//! check, a missing extension would be noticed only when the member serves a query or becomes the
+//! leader.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,10 +17,10 @@ use crate::os::{self, Worker};
 
 /// The pause between comparisons doubles up to this. Extensions change only at a restart.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The first pause, in which a starting node usually learns its members.
+/// The first pause, during which a starting node usually learns who the members are.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
-/// The thread that compares. Dropping this ends it.
+/// Owns the thread that compares the extensions. Dropping this ends the thread.
 pub(crate) struct ExtensionMonitor {
     /// The extensions of each member that differs, by id.
     pub(crate) differing: Arc<Mutex<BTreeMap<String, Value>>>,
@@ -26,7 +28,7 @@ pub(crate) struct ExtensionMonitor {
 }
 
 impl ExtensionMonitor {
-    /// `info` probes the node at a Raft address.
+    /// Starts the thread. `info` fetches the description of the node at a Raft address.
     pub(crate) fn watch(
         node: Handle,
         info: impl Fn(&str) -> Option<Value> + Send + 'static,

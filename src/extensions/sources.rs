@@ -1,7 +1,8 @@
-//! Finds the libraries in files, folders and archives.
+//! Finds the SQLite extension libraries in the paths of `-extensions-path`, which may be files,
+//! directories, or zip and tar.gz archives.
 //!
-//! Folders and archives may hold other files too, such as a licence. Archives are unpacked flat,
-//! so no name in them can lead out of the folder.
+//! Directories and archives may hold other files too, such as a licence. Archives are unpacked
+//! without their directory structure, so that no name in them can escape the destination directory.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -15,12 +16,12 @@ use rawzip::{CompressionMethod, ZipArchive};
 use super::elf::{HEADER_BYTES, MAGIC, check_elf};
 use crate::os::fs::{self, File};
 
-/// Size limit of an unpacked library. ICU with all its data has a sixth of it.
+/// The size limit of an unpacked library. ICU with all its data is about a sixth of this.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
 
 const UNKNOWN_COMPRESSION: &str = "its compression is unknown: unpack it into a folder";
 
-/// Why a path gives no libraries.
+/// The reason why a path yields no usable libraries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BadSource {
     #[error("{0}: {1}")]
@@ -33,8 +34,9 @@ pub(crate) enum BadSource {
     Library { name: PathBuf, path: PathBuf, why: io::Error },
 }
 
-/// Returns the libraries in the order of `paths`, and by name within each. It empties `unpacked`,
-/// and refuses archives without it.
+/// Returns the libraries in the order of `paths`, and sorted by name within each path. Archives are
+/// unpacked into the directory `unpacked`, which is emptied first. Without it, archives are
+/// refused.
 pub(super) fn libraries(
     paths: &[PathBuf],
     unpacked: Option<&Path>,
@@ -63,7 +65,8 @@ pub(super) fn libraries(
     Ok(all)
 }
 
-/// Container images name such a folder, for the user to fill. Hidden files do not count.
+/// Whether `path` is a directory with only hidden files. That is no error, because container images
+/// configure such a directory for the user to fill.
 fn is_empty_folder(path: &Path) -> bool {
     let is_hidden = |entry: fs::DirEntry| entry.file_name().as_bytes().starts_with(b".");
     fs::read_dir(path).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
@@ -76,7 +79,8 @@ fn check(library: &Path) -> io::Result<()> {
 }
 
 fn find(path: &Path, unpacked: Option<&Path>) -> io::Result<Vec<PathBuf>> {
-    // The loader looks for a name without a slash in the system's folders.
+    // Make the path absolute, because the loader searches the system directories for a name without
+    // a slash.
     let path = std::path::absolute(path)?;
     if path.is_dir() {
         return from_folder(&path);
@@ -125,7 +129,7 @@ fn from_tar(file: File, folder: &Path) -> io::Result<Vec<PathBuf>> {
             found.extend(unpack(&name, &mut entry, folder)?);
         }
     }
-    // The checksum of gzip is at its end.
+    // Read to the end, where gzip's checksum is.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     Ok(found)
 }
@@ -145,7 +149,8 @@ fn unpack(name: &Path, content: &mut dyn Read, folder: &Path) -> io::Result<Opti
     Ok(Some(path))
 }
 
-/// A `.so` file with other content counts too, so that it fails the start and is not overlooked.
+/// A `.so` file counts even if it is not an ELF file, so that it fails the start instead of being
+/// silently ignored.
 fn is_library(path: &Path, header: &[u8]) -> bool {
     let name = path.file_name().unwrap_or_default().as_bytes();
     !name.starts_with(b".") && (header.starts_with(MAGIC) || name.ends_with(b".so"))

@@ -1,11 +1,11 @@
-//! Expands environment variables in a configuration: `$NAME` and `${NAME}`.
+//! Expands environment variables in a JSON configuration: `$NAME` and `${NAME}`.
 //!
 //! An unset `${NAME}` expands to nothing. An unset `$NAME` stays as it is, so that a secret may
 //! contain a dollar sign. Values are inserted literally, so quotes in them are safe.
 //!
-//! Commands are special, because some variables, such as the name of the backup, are set only when
-//! they run. A command string is left to the shell, which has the same environment. In a command
-//! array, unset variables stay as they are.
+//! Fields that hold commands are special, because some variables, such as the name of the backup,
+//! are set only when the command runs. A command string is left to the shell, which has the same
+//! environment. In a command array, unset variables stay as they are.
 
 use serde_json::Value;
 
@@ -51,7 +51,8 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
     format!("{error}{cause}")
 }
 
-/// Expands variables outside strings only. Which strings are commands is unknown before parsing.
+/// Expands variables outside strings only, because it is not known before parsing which strings are
+/// commands.
 fn expand_between_texts(json: &str, lookup: EnvLookup<'_>) -> String {
     let mut expanded = String::with_capacity(json.len());
     let (mut from, mut is_text, mut is_escaped) = (0, false, false);
@@ -120,7 +121,7 @@ fn expand(text: &str, lookup: EnvLookup<'_>, unset: UnsetVariable) -> String {
     expanded
 }
 
-/// Bytes of the name that `text` begins with.
+/// The length in bytes of the variable name at the start of `text`.
 fn name_length(text: &str) -> usize {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     if text.starts_with(|letter: char| letter.is_ascii_digit()) {

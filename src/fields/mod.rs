@@ -1,7 +1,9 @@
-//! Reads the fields of a configuration object one by one, and rejects any left over.
+//! Reads the fields of a JSON configuration object one by one, and rejects any that are left over.
+//! The configurations of backups, restores and change data capture are parsed this way.
 //!
-//! A misspelt field must not silently disable a feature. Unambiguous values of another type are
-//! accepted: environment variables turn numbers into strings, and some programs write `3.0` for 3.
+//! Unknown fields are errors, so that a misspelling cannot silently disable a feature. Unambiguous
+//! values of another type are accepted, because environment variables turn numbers into strings,
+//! and some programs write `3.0` for 3.
 
 pub(crate) mod expand;
 
@@ -15,10 +17,12 @@ use serde_json::{Map, Value};
 use crate::duration::{self, Span};
 use crate::size;
 
-/// Up to here, a bare number was probably meant as seconds. It is a month, or 2.7 ms.
+/// A duration without a unit is in nanoseconds. Up to this value (2.7 ms, or a month in seconds),
+/// the user probably meant seconds.
 const LIKE_SECONDS_MAX: i64 = 31 * 24 * 3600;
 
-/// What the operator must correct in a configuration. `place` is a location such as "in sub".
+/// An error in a configuration that the operator must correct. `place` is a location such as "in
+/// sub".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConfigError {
     /// The text is not JSON.
@@ -49,7 +53,7 @@ impl ConfigError {
     }
 }
 
-/// Fails with the sentence of a `rule` that is broken.
+/// Fails with the message `rule` if `is_broken` is true.
 pub(crate) fn forbid(is_broken: bool, rule: &str) -> Result<(), ConfigError> {
     if is_broken { Err(ConfigError::rule(rule)) } else { Ok(()) }
 }
@@ -70,7 +74,7 @@ impl Fields {
         }
     }
 
-    /// Takes the raw value of a field. `null` counts as absent.
+    /// Removes a field and returns its raw value. `null` counts as absent.
     pub(crate) fn take(&mut self, name: &str) -> Option<Value> {
         let key = self.left.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
         self.left.remove(&key).filter(|value| !value.is_null())
@@ -81,12 +85,13 @@ impl Fields {
         self.left.insert(name.to_owned(), value);
     }
 
-    /// Returns a field without taking it.
+    /// Returns a field without removing it.
     pub(crate) fn peek(&self, name: &str) -> Option<Value> {
         self.clone().take(name)
     }
 
-    /// Takes a field, which is not what is `wanted` if `read` gives `None`.
+    /// Takes a field and converts it with `read`. If that returns `None`, the error says that the
+    /// field must be `wanted`.
     fn typed<T>(
         &mut self,
         name: &str,
@@ -174,8 +179,9 @@ impl Fields {
     }
 }
 
-/// Rewrites `7d` and `10MB` in the named fields of an object that other nodes will read. Release
-/// 0.5.0 refuses those units. A value that it takes stays as it is, and so compares as equal.
+/// Rewrites units such as `7d` and `10MB` in the given fields of an object that other nodes will
+/// read, because release 0.5.0 refuses them. A value that this release accepts stays unchanged, so
+/// that it still compares as equal.
 pub(crate) fn use_older_units(object: &mut Value, times: &[&str], sizes: &[&str]) {
     for (name, value) in object.as_object_mut().into_iter().flatten() {
         let is_among = |names: &[&str]| names.iter().any(|it| it.eq_ignore_ascii_case(name));
@@ -202,7 +208,8 @@ pub(crate) fn whole(value: &Value) -> Option<u64> {
     text.strip_suffix(".0").unwrap_or(&text).parse().ok()
 }
 
-/// For `deserialize_with`: a stored field of another type has its default, as if it were absent.
+/// For `deserialize_with`: a stored field of the wrong type gets its default value, as if it were
+/// absent.
 pub(crate) fn lenient<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
     field: D,
 ) -> Result<T, D::Error> {

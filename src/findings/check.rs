@@ -1,7 +1,9 @@
-//! The judgement of `/doctor`: the findings about each part of the cluster, sorted into problems,
-//! notes and accepted ones.
+//! The report of `/doctor`: the findings (detected risks) about each part of the cluster, sorted
+//! into problems, notes, and findings that the operator has accepted.
 //!
-//! The client reads it too. It skips the tones and probes, of which a later release may have more.
+//! The server builds the report, and the client parses it with the same types. Parsing skips the
+//! tones (severities) and probes (the health checks that a finding fails), because a later release
+//! may add new ones.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AcceptedFindings, Finding, FindingKind, Probe, Tone};
 
-/// The body of `/doctor`. Release 0.5.0 has neither notes nor acceptances.
+/// The response body of `/doctor`. Release 0.5.0 sends neither notes nor acceptances.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Judgement {
     pub(crate) ok: bool,
@@ -22,31 +24,32 @@ pub(crate) struct Judgement {
     #[serde(default)]
     pub(crate) accepted: Vec<ListedAcceptance>,
     pub(crate) checks: Vec<HealthCheck>,
-    /// By node id.
+    /// The check of each member, by node id.
     pub(crate) members: BTreeMap<String, HealthCheck>,
 }
 
-/// An accepted finding as `/doctor` has it.
+/// An accepted finding as listed by `/doctor`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedAcceptance {
     pub(crate) id: String,
     pub(crate) check: String,
     pub(crate) text: String,
-    /// Whether it is true now.
+    /// Whether the finding currently applies.
     pub(crate) is_present: bool,
 }
 
-/// The judgement of one part of the cluster, or of one member.
+/// The result of checking one part of the cluster, or one member.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HealthCheck {
     pub(crate) name: String,
     #[serde(skip_deserializing)]
     pub(crate) tone: Tone,
-    /// A few words for the worst problem, or for the state without one.
+    /// A few words that describe the worst problem, or the state if there is no problem.
     pub(crate) state: String,
     pub(crate) detail: String,
     pub(crate) problems: Vec<ListedFinding>,
-    /// What the ids depend on. The name of a target's check changes with the number of targets.
+    /// The subject from which finding ids are computed. It is separate from `name`, because the
+    /// name of a backup target's check changes with the number of targets.
     #[serde(skip)]
     subject: String,
     #[serde(skip)]
@@ -61,7 +64,7 @@ pub(crate) enum FindingLevel {
     Accepted,
 }
 
-/// A finding as `/doctor` has it. Release 0.5.0 gives it no id and no kind.
+/// A finding as listed by `/doctor`. Release 0.5.0 sends no id and no kind.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ListedFinding {
     #[serde(default)]
@@ -70,7 +73,7 @@ pub(crate) struct ListedFinding {
     pub(crate) kind: FindingKind,
     #[serde(skip)]
     pub(crate) level: FindingLevel,
-    /// The name of its check.
+    /// The name of the check that the finding belongs to.
     pub(crate) check: String,
     #[serde(skip_deserializing)]
     tone: Tone,

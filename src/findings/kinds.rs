@@ -1,11 +1,12 @@
-//! The one table of the kinds of findings, and of the probes that each fails.
+//! The table of all kinds of findings (the problems that `quorlite doctor` lists), and of the
+//! probes that each kind fails.
 //!
 //! The manual's page `operations` has the same rows, each with its meaning. Scripts rely on the
-//! probes, so a released kind keeps its row. A kind that fails no probe is a *note*.
+//! probes, so the row of a released kind must stay. A kind that fails no probe is a *note*.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A check whose result a script or a monitor acts on.
+/// A health check whose result a script or a monitoring service acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Probe {
@@ -18,7 +19,7 @@ pub(crate) enum Probe {
     Heartbeat,
 }
 
-/// How well something is. The worst comes last.
+/// The severity of a finding or check. The worst comes last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Tone {
@@ -29,7 +30,8 @@ pub(crate) enum Tone {
     Bad,
 }
 
-/// The least that the owner must do to make `doctor` quiet.
+/// The minimum that the operator must do to silence `doctor`: fix the cause, or just accept the
+/// finding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Remedy {
     Mend,
@@ -38,9 +40,9 @@ enum Remedy {
 
 pub(crate) struct KindRow {
     kind: FindingKind,
-    /// It is stored with an acceptance, so it never changes.
+    /// The name is stored with acceptances, so it must never change.
     pub(crate) name: &'static str,
-    /// A few words for the summary of its check.
+    /// A few words for the summary of the check that has this finding.
     pub(crate) state: &'static str,
     pub(crate) tone: Tone,
     pub(crate) fails: &'static [Probe],
@@ -73,7 +75,8 @@ kinds! {
     BackupInDoubt = "backup-in-doubt", "in doubt", Bad, [Doctor Sync BackupAge Heartbeat], Mend;
     LostMoments = "lost-moments", "failing", Bad, [Doctor BackupAge Heartbeat], Mend;
     NotVerified = "not-verified", "not verified", Warn, [Doctor Sync Heartbeat], Mend;
-    // The cluster cannot see backups that cron takes with the client, so their owner accepts this.
+    // The cluster cannot see backups that a cron job takes with the client, so the operator may
+    // accept this.
     NoBackups = "no-backups", "off", Warn, [Doctor Sync BackupAge], Accept;
     BackupsStopped = "backups-stopped", "stopped", Bad, [Doctor Sync BackupAge], Mend;
     TargetNotRun = "target-not-run", "file not in effect", Warn, [Doctor Sync BackupAge], Mend;
@@ -163,7 +166,8 @@ impl Serialize for FindingKind {
     }
 }
 
-/// A kind of a later release is [`FindingKind::Unknown`], and so never counts as good.
+/// A kind from a later release becomes [`FindingKind::Unknown`], so that it never counts as
+/// healthy.
 impl<'de> Deserialize<'de> for FindingKind {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let name = String::deserialize(deserializer)?;
@@ -194,7 +198,7 @@ mod tests {
     fn doctor_is_never_quiet_about_what_fails_another_probe() {
         for KindRow { kind, fails, tone, .. } in ROWS {
             if fails.iter().any(|probe| *probe != Probe::Doctor) {
-                // A cluster without a target has no use for the other probes of backups.
+                // A cluster without a backup target has no use for the other backup probes.
                 let is_optional = *kind == FindingKind::NoBackups;
                 assert!(kind.fails(Probe::Doctor), "{kind:?}");
                 assert_eq!(kind.can_be_accepted(), is_optional, "{kind:?}");

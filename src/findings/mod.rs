@@ -1,16 +1,19 @@
-//! What is wrong with a cluster, and which probes fail because of it.
+//! Findings: the problems and risks of a cluster, as `quorlite doctor` lists them.
 //!
-//! Whoever knows of a risk makes a [`Finding`], and decides nothing about the probes.
+//! Any component that detects a risk creates a [`Finding`]. It does not decide which *probes*
+//! (health checks such as `/readyz` or the backup heartbeat) fail as a result, because one table of
+//! kinds defines that.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `check` | the judgement of `/doctor`, as the server writes it and the client reads it |
-//! | `kinds` | the kinds of findings, and the probes that each fails |
+//! | `check` | the report of `/doctor`, as the server writes it and the client reads it |
+//! | `kinds` | the kinds of findings, and the probes that each kind fails |
 //!
-//! An id stands for one risk at one member or target. A changed risk has another id, and is a
-//! problem again. That happens to `few-voters` with each removal of a member, to `disk-errors` with
-//! the next error, and to `disk-fills-up` when the free bytes pass a power of two. A risk that ends
-//! and comes back unchanged is still accepted.
+//! The operator can *accept* some findings by id, so that they no longer count as problems. An id
+//! stands for one risk at one member or backup target. When the risk changes, it gets a new id and
+//! is a problem again. This happens to `few-voters` with each removal of a member, to `disk-errors`
+//! with the next error, and to `disk-fills-up` when the free space passes a power of two. A risk
+//! that ends and comes back unchanged is still accepted.
 
 pub(crate) mod check;
 mod kinds;
@@ -27,20 +30,22 @@ use crate::os;
 use crate::settings::Record;
 use crate::util::hex;
 
-/// Few enough to type, and enough to tell the findings of one kind apart.
+/// The length of the hash in an id: short enough to type, and long enough to distinguish the
+/// findings of one kind.
 const ID_BYTES: usize = 4;
 
-/// The warnings that hold as long as this process.
+/// The warnings that apply for the lifetime of this process.
 static START_WARNINGS: Mutex<Vec<Finding>> = Mutex::new(Vec::new());
 
-/// One thing that is wrong, for as long as it is true.
+/// A problem or risk that currently exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Finding {
     pub(crate) kind: FindingKind,
     pub(crate) text: String,
-    /// What to do. A command comes last, so that it can be copied.
+    /// What to do about it. Any command comes last, so that it can be copied.
     pub(crate) fix: String,
-    /// An acceptance holds while this stays the same. `None` stands for the text.
+    /// The text from which the id is computed, so an acceptance lasts while this stays the same.
+    /// `None` means that `text` is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     essence: Option<String>,
 }
@@ -50,22 +55,26 @@ impl Finding {
         Self { kind, text: text.to_owned(), fix: fix.to_owned(), essence: None }
     }
 
-    /// For a text that changes while the risk stays, or that stays while the risk changes.
+    /// Computes the id from `essence` instead of the text. Use this if the text changes while the
+    /// risk stays the same, or the other way round.
     pub(crate) fn same_while(self, essence: impl Display) -> Self {
         Self { essence: Some(essence.to_string()), ..self }
     }
 
-    /// Equal on all members. `subject` is the member or the target that it is about.
+    /// Returns the id, which is equal on all members. `subject` is the member or the backup target
+    /// that the finding is about.
     pub(crate) fn id(&self, subject: &str) -> String {
         let essence = self.essence.as_deref().unwrap_or(&self.text);
-        // The text of a failure often counts seconds, and a monitor wants one id for it.
+        // Ignore the text of a failure that cannot be accepted, because it often includes a running
+        // count of seconds, and monitoring needs a stable id.
         let essence = if self.kind.can_be_accepted() { essence } else { "" };
         let digest = Sha256::digest(format!("{subject}\n{essence}"));
         format!("{}-{}", self.kind.row().name, hex::encode(&digest[..ID_BYTES]))
     }
 }
 
-/// A finding that the owner has accepted, as it was then. Its id is the name of the record.
+/// A finding as it was when the operator accepted it. It is stored in the cluster state under its
+/// id.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct AcceptedFinding {
@@ -79,7 +88,7 @@ impl Record for AcceptedFinding {
 
 pub(crate) type AcceptedFindings = BTreeMap<String, AcceptedFinding>;
 
-/// Logs a warning whose cause only a restart can end, and keeps it as a finding.
+/// Logs a warning whose cause only a restart can remove, and keeps it as a finding.
 pub(crate) fn warn_until_restart(text: &str, fix: &str) {
     log::warn!("{text}: {fix}");
     let fix = format!("{fix}; then restart the node");

@@ -1,8 +1,9 @@
-//! Reads request bodies, sized or chunked, strictly and never past their end.
+//! Decodes request bodies, which have a `Content-Length` or are chunked. Handlers read them through
+//! `Body`, which never reads past the end of the request.
 //!
 //! A truncated, stalled or malformed body (RFC 9112, section 7.1) is an error, because half an SQL
-//! statement must not run. After an error all reads fail and the connection closes. No allocation
-//! depends on a declared length.
+//! statement must not run. After an error, all further reads fail and the connection is closed. No
+//! allocation depends on a length that the client declared.
 
 use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
@@ -54,7 +55,7 @@ pub(super) enum Framing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UnreadBody {
     Nothing,
-    /// So little that reading it is cheaper than a new connection.
+    /// So few bytes remain that reading them is cheaper than a new connection.
     Little,
     /// Too much to drain, or an unknown amount.
     Much,
@@ -67,6 +68,7 @@ pub(super) struct RequestReader {
     framing: Framing,
     length: Option<u64>,
     expects_continue: bool,
+    /// The error that ended this body. Every later read fails with it.
     failed: Option<ErrorKind>,
     timeout: BodyTimeout,
 }
@@ -249,7 +251,7 @@ impl BodyTimeout {
         }
     }
 
-    /// Reads at least one byte.
+    /// Reads at least one byte, or fails if the client has closed the connection or is too slow.
     fn receive(&mut self, stream: &mut ClientStream, buffer: &mut [u8]) -> io::Result<usize> {
         if !self.may_wait {
             return Err(ErrorKind::WouldBlock.into());
@@ -271,7 +273,8 @@ impl BodyTimeout {
         }
     }
 
-    /// How long the next wait may take.
+    /// Returns the timeout for the next wait. Every `rate_min` bytes received add one second to the
+    /// total allowance, but a single wait never exceeds `stall_max`.
     fn left(&self) -> Duration {
         let earned = Duration::from_secs(self.received / self.rate_min);
         (self.stall_max + earned).saturating_sub(self.waited).min(self.stall_max)
@@ -301,6 +304,7 @@ fn is_printable(byte: u8) -> bool {
     byte == b'\t' || byte == b' ' || byte.is_ascii_graphic()
 }
 
+/// Returns the smaller of `capacity` and `left`, without overflow on 32-bit systems.
 pub(super) fn at_most(capacity: usize, left: u64) -> usize {
     usize::try_from(left).map_or(capacity, |left| capacity.min(left))
 }

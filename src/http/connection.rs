@@ -1,6 +1,8 @@
-//! The request loop of one connection: read a head, respond, drain the body, repeat.
+//! The request loop of one HTTP connection: read a request head, call the handler, send the
+//! response, drain the unread body, and repeat.
 //!
-//! Pipelined requests are handled one at a time. An error ends only this connection.
+//! A thread of `http::pool` calls `serve` for each accepted connection. Pipelined requests are
+//! handled one at a time. An error or a panic ends only this connection.
 
 use std::io::ErrorKind;
 use std::mem;
@@ -28,16 +30,16 @@ pub(super) struct ListenerState {
     pub(super) tally: Arc<Tally>,
     /// The TLS acceptor; `None` for plain HTTP.
     pub(super) doorkeeper: Option<Arc<Doorkeeper>>,
-    /// Whether responses keep to a [`SendWindow`].
+    /// Whether responses are paced by a [`SendWindow`], so that they do not congest a slow link.
     pub(super) is_paced: bool,
 }
 
 /// How a connection ends.
 #[derive(Clone, Copy)]
 enum CloseMode {
-    /// Close at once, because no data is in flight or the client is gone.
+    /// Close immediately, because no data is in flight or the client has disconnected.
     Close,
-    /// Close after giving the client time to read. It may still be sending.
+    /// Close after giving the client time to read the response, because it may still be sending.
     Linger,
     /// Reset, because a response is incomplete.
     Reset,
@@ -46,7 +48,7 @@ enum CloseMode {
 /// Serves one connection to its end. Never panics.
 pub(super) fn serve(shared: &ListenerState, link: &Arc<ClientSocket>) {
     let served = catch_unwind(AssertUnwindSafe(|| {
-        // It fails when the client has reset the connection already.
+        // Setting up the stream fails if the client has already reset the connection.
         let Ok(mut stream) = ClientStream::new(Arc::clone(link), &shared.limits) else { return };
         stream.window = shared.is_paced.then(SendWindow::default);
         if let Some(doorkeeper) = &shared.doorkeeper
@@ -70,7 +72,7 @@ pub(super) fn serve(shared: &ListenerState, link: &Arc<ClientSocket>) {
 struct HttpConnection<'s> {
     shared: &'s ListenerState,
     incoming: RequestReader,
-    /// Reused across requests to avoid allocations, as is `scratch` for response heads.
+    /// Reused across requests to avoid allocations, as is `head_buffer` for response heads.
     fields: HeadFields,
     scratch: Vec<u8>,
     /// Whether no request has been answered yet.
@@ -107,8 +109,8 @@ impl HttpConnection<'_> {
         }
     }
 
-    /// Waits for a whole head. One blank line before it is skipped (RFC 9112, section 2.2).
-    /// Returns `None` if the client has gone, or stays silent.
+    /// Waits for a complete request head. One blank line before it is skipped (RFC 9112, section
+    /// 2.2). Returns `None` if the client has disconnected or the idle timeout has expired.
     fn next_head(&mut self) -> Result<Option<RequestHead>, HeadError> {
         let limits = &self.shared.limits;
         let mut scan = HeadScanner::default();
@@ -161,7 +163,7 @@ impl HttpConnection<'_> {
         }
     }
 
-    /// Handles one request. `Err` says how to end the connection.
+    /// Handles one request. `Err` means that the connection must end, and specifies how.
     fn answer(&mut self, head: RequestHead) -> Result<(), CloseMode> {
         let ListenerState { registry, limits, tally, .. } = self.shared;
         if !registry.mark_busy(&self.incoming.stream.link) {
@@ -214,9 +216,11 @@ impl HttpConnection<'_> {
         answered.ok()
     }
 
+    /// Sends a response. Returns whether the connection can be kept alive.
     fn send(&mut self, reply: super::Reply, options: SendOptions) -> Result<bool, CloseMode> {
         let stream = &mut self.incoming.stream;
-        // HTTP/1.0 ends such a body with the connection, so no other close may look orderly.
+        // In HTTP/1.0, a body of unknown length ends when the connection closes. Until the body is
+        // complete, any close must therefore be a reset, or a truncated body would look complete.
         let ends_by_close = options.is_http_1_0
             && matches!(reply.content, Content::Stream { length: None, .. } | Content::Pushed(_));
         if ends_by_close {
@@ -255,7 +259,8 @@ impl HttpConnection<'_> {
     }
 }
 
-/// The response after a handler panic. The request may have been partly executed.
+/// Returns the response to send after a handler panic. A request that can write may have been
+/// partly executed, so its outcome is reported as unknown.
 fn internal_error(may_change: bool) -> super::Reply {
     let reply = reply::text(500, "the request could not be answered: internal error");
     if may_change { reply.of_unknown_outcome() } else { reply }

@@ -1,6 +1,7 @@
-//! The listener's counters, for metrics and tests.
+//! The HTTP listener's counters, for metrics and tests.
 //!
-//! They are relaxed atomics, so a snapshot is not consistent across counters.
+//! `Count` identifies a counter, `Tally` holds the live values, and `Counters` is a snapshot of
+//! them. The values are relaxed atomics, so a snapshot is not consistent across counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ pub enum Count {
     Accepted,
     /// Connections rejected at a connection or thread limit.
     Refused,
-    /// Idle connections closed to make room for new ones.
+    /// Idle connections closed to free a slot for a new one.
     Evicted,
     /// Connections open now.
     Open,
@@ -67,7 +68,7 @@ const fn row(count: Count, name: &'static str, help: &'static str) -> Row {
     Row { count, name, help }
 }
 
-/// All counts, in the order of [`Count`].
+/// The descriptions of all counters, in the order of [`Count`].
 const TABLE: [Row; 18] = [
     row(Count::Accepted, "connections_accepted", "Connections accepted."),
     row(

@@ -1,7 +1,8 @@
-//! TLS I/O for a server connection, with the same deadlines as plain I/O.
+//! TLS handshakes, reads and writes for a server connection. `http::stream` calls these functions
+//! on a TLS listener, with the same deadlines as for unencrypted I/O.
 //!
-//! The socket is read only when no plaintext is buffered. Pending records are sent before each call
-//! returns. EOF without `close_notify` is an error.
+//! The socket is read only when no plaintext is buffered. Pending TLS records are sent before each
+//! call returns. EOF without `close_notify` is an error.
 
 use std::io::{self, ErrorKind, Write};
 use std::time::Instant;
@@ -89,7 +90,8 @@ pub(super) fn send(session: &mut Session, socket: &mut dyn Write) -> io::Result<
     Ok(())
 }
 
-/// Waits for the first byte and peeks at it. A letter means plain HTTP, as TLS begins with 22.
+/// Waits for the client's first byte and peeks at it. A letter means plain HTTP, because a TLS
+/// handshake begins with the byte 22.
 fn wait_for_first(link: &ClientSocket, deadline: Instant) -> Result<(), TlsAcceptError> {
     let mut first = [0];
     loop {

@@ -1,7 +1,7 @@
 //! Fuzz target for a whole server connection.
 //!
-//! The input goes through a socket pair twice: in one piece, then byte by byte. Both runs must
-//! yield the same requests and bodies, because a difference would allow request smuggling.
+//! The input goes through a socket pair twice: in a single write, and then byte by byte. Both runs
+//! must yield the same requests and bodies, because a difference would allow request smuggling.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};

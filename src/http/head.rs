@@ -1,7 +1,8 @@
-//! Parses request heads with httparse and adds stricter checks. Does no I/O.
+//! Parses request heads (the request line and the headers) for `http::connection`. Does no I/O.
 //!
-//! Parsers that disagree about where a request ends allow request smuggling. So this file rejects
-//! everything that RFC 9112 permits a server to reject.
+//! Parsers that disagree about where a request ends allow request smuggling. This module therefore
+//! adds stricter checks to httparse, and rejects everything that RFC 9112 permits a server to
+//! reject.
 
 use std::borrow::Cow;
 use std::mem::MaybeUninit;
@@ -48,6 +49,7 @@ const fn bad(reason: &'static str) -> HeadError {
 /// split.
 #[derive(Default)]
 pub(super) struct HeadScanner {
+    /// Offset of the first byte that has not been scanned yet.
     at: usize,
     line_start: usize,
     /// Length of the request line including CRLF, once it is complete.
@@ -55,7 +57,7 @@ pub(super) struct HeadScanner {
 }
 
 impl HeadScanner {
-    /// The length of the head at the beginning of `bytes`, once it is complete.
+    /// Returns the length of the head at the start of `bytes`, or `None` if it is still incomplete.
     pub(super) fn find_end(
         &mut self,
         bytes: &[u8],
@@ -273,8 +275,8 @@ fn parse_length(value: &str) -> Result<u64, HeadError> {
     value.parse().map_err(|_| refusal(413, "Content-Length is too large"))
 }
 
-/// Accepts only `chunked`. Known codings inside `chunked` get 501, because the framing is still
-/// valid. Anything else gets 400.
+/// Accepts only the transfer coding `chunked`. Known codings followed by `chunked` get a 501,
+/// because the framing is still valid. Anything else gets a 400.
 fn check_coding(value: &str) -> Result<(), HeadError> {
     if value.eq_ignore_ascii_case("chunked") {
         return Ok(());
@@ -290,6 +292,7 @@ fn check_coding(value: &str) -> Result<(), HeadError> {
     Err(bad("Transfer-Encoding is not chunked"))
 }
 
+/// Replaces the contents of `string`, reusing its allocation.
 fn refill(string: &mut String, text: &str) {
     string.clear();
     string.push_str(text);

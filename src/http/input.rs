@@ -1,7 +1,8 @@
-//! A connection's input buffer.
+//! The input buffer of an HTTP connection, which holds bytes that were read from the socket but not
+//! yet parsed.
 //!
-//! It grows only for a long head, within the head limits, and shrinks when the connection is idle.
-//! Large body reads bypass it.
+//! The buffer grows only for a long request head, within the limits on heads, and shrinks when the
+//! connection becomes idle. Large body reads bypass it.
 
 use super::limits::INPUT_BYTES;
 

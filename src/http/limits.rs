@@ -1,4 +1,5 @@
-//! The listener's limits. Those that operators or tests may change are in `Limits`.
+//! Resource limits and timeouts of the HTTP listener. Fixed limits are constants, and the limits
+//! that operators or tests may change are fields of `Limits`.
 
 use std::time::Duration;
 
@@ -29,8 +30,8 @@ pub(super) const STACK_BYTES: usize = 1024 * 1024;
 /// Threads allowed beyond the connection limit, for connections that are still closing.
 pub(super) const THREADS_SPARE: usize = 32;
 
-/// Threads that a listener gets even if another has used up the limit of the process. They suffice
-/// for the links of two peers, or for monitoring.
+/// Number of threads that a listener may start even if another listener has used up the
+/// process-wide limit. This is enough for the connections of two peers, or for monitoring.
 pub(super) const THREADS_GUARANTEED: usize = 8;
 
 /// Bytes discarded during a lingering close. Covers data in flight, but not an endless body.
@@ -54,8 +55,9 @@ pub(super) const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Resource limits and timeouts for clients.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Limit on open connections, each costing a thread and a buffer. At the limit, the longest
-    /// idle one is closed. If none is idle, the new one gets a 503.
+    /// Limit on open connections, each of which costs a thread and a buffer. At the limit, the
+    /// connection that has been idle longest is closed. If none is idle, the new connection gets
+    /// a 503.
     pub connections_max: usize,
     /// Limit on connections per IPv4 address or IPv6 /64, so that one client cannot take them all.
     pub connections_per_address_max: usize,
@@ -74,9 +76,9 @@ pub struct Limits {
     /// Minimum average rate of a response, in bytes per second of waiting. It stops a slow client
     /// from holding a thread and a database snapshot indefinitely.
     pub write_rate_min: u64,
-    /// Bytes of the request line; longer is a 414.
+    /// Size limit for the request line. A longer line gets a 414.
     pub request_line_bytes_max: usize,
-    /// Bytes of all header lines; more is a 431.
+    /// Size limit for all header lines together. Longer headers get a 431.
     pub headers_bytes_max: usize,
     /// Largest unread body drained to keep the connection. Above this, reconnecting is cheaper.
     pub drain_bytes_max: u64,

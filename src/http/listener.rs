@@ -1,7 +1,9 @@
-//! Binding, the accept loop and shutdown.
+//! The entry point of the HTTP server: binding, the accept loop and shutdown.
 //!
-//! After an accept error, the loop evicts an idle connection, pauses and continues. It never reads
-//! from a client or waits for a write.
+//! `Listener` is a bound socket, and starting it yields a `Server`. One thread accepts connections,
+//! registers them in `http::registry` and passes them to `http::pool`. That thread never waits for
+//! a read from a client or a write to one. After an accept error, such as running out of file
+//! descriptors, it evicts an idle connection, pauses and continues.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -30,17 +32,19 @@ const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nServer: quorlite\r
     Content-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\nContent-Length: 46\r\n\
     Connection: close\r\n\r\nthere are too many connections, try again soon";
 
-/// How long a connection at the limit waits for another one to become idle. A burst of new
-/// connections fills all slots for a moment, although most of their requests end at once.
+/// How long a new connection waits at the connection limit for another one to become idle. A burst
+/// of new connections briefly fills all slots, although most of their requests finish quickly.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The interval at which it looks for a slot meanwhile.
+/// How often a waiting connection checks for a free slot.
 const SLOT_POLL: Duration = Duration::from_millis(1);
 
-/// After a wait in vain, connections are refused at once for this long. So one client that keeps
-/// its slots busy can hold up the others only for a small share of the time.
+/// After a wait for a slot has timed out, connections at the limit are refused without waiting for
+/// this long. A client that keeps its slots busy can therefore delay the others only for a small
+/// share of the time.
 const NO_WAIT_FOR: Duration = Duration::from_secs(30);
 
+/// The placeholder address for a Unix socket and its clients.
 const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A bound socket that is not serving yet.
@@ -59,7 +63,7 @@ impl Listener {
         Self::bind_tcp(address, limits, false)
     }
 
-    /// With `may_be_absent`, this machine need not have the address yet.
+    /// Like `bind`. With `may_be_absent`, the address need not be assigned to this host yet.
     pub(crate) fn bind_tcp(address: &str, limits: Limits, may_be_absent: bool) -> io::Result<Self> {
         let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
         for candidate in resolve(address).map_err(|error| at(address, &error))? {
@@ -85,7 +89,7 @@ impl Listener {
         Ok(Self { sockets, address: LOCAL, limits, tally: Arc::default(), doorkeeper: None })
     }
 
-    /// Also listens on 127.0.0.1, if the bound address needs a network.
+    /// Also listens on 127.0.0.1, unless the bound address is a loopback or wildcard address.
     pub(crate) fn add_localhost(&mut self) -> io::Result<()> {
         let (ip, local) = (self.address.ip(), (Ipv4Addr::LOCALHOST, self.address.port()));
         if !ip.is_loopback() && !ip.is_unspecified() {
@@ -147,7 +151,7 @@ impl Listener {
 pub struct Server {
     shared: Arc<ListenerState>,
     pool: Arc<ThreadPool>,
-    /// The accept thread, and a socket whose closing stops it.
+    /// The accept thread, and the socket that is closed to stop that thread.
     running: Option<(JoinHandle<()>, UnixStream)>,
 }
 
@@ -187,8 +191,10 @@ struct Acceptor {
     woken: UnixStream,
     shared: Arc<ListenerState>,
     pool: Arc<ThreadPool>,
-    /// A reserved descriptor, released when they run out so that clients can still get a 503.
+    /// A reserved file descriptor. It is released when the process runs out of descriptors, so that
+    /// clients can still get a 503.
     spare: Option<File>,
+    /// When a wait for a connection slot last timed out.
     waited_in_vain_at: Option<Instant>,
 }
 
@@ -199,8 +205,9 @@ impl Acceptor {
             if !self.wait_for_client() {
                 return;
             }
-            // Another thread may have held the last descriptor when the spare was to be reopened.
-            // If a client got it next, later clients could be neither accepted nor refused.
+            // Reopening the spare descriptor can fail if another thread holds the last free one, so
+            // retry here. If a client got that descriptor instead, later clients could be neither
+            // accepted nor refused.
             if self.spare.is_none() {
                 self.spare = File::open("/dev/null").ok();
             }
@@ -208,7 +215,8 @@ impl Acceptor {
                 Ok((socket, peer)) => {
                     failures = 0;
                     self.shared.tally.one(Count::Accepted);
-                    // A Unix socket takes the same calls as one of TCP.
+                    // A Unix socket supports the same calls as a TCP socket, so both use
+                    // `TcpStream`.
                     self.admit(socket.into(), peer.as_socket().unwrap_or(LOCAL));
                 }
                 Err(error) if is_transient(error.kind()) => {}
@@ -239,7 +247,7 @@ impl Acceptor {
                 if let Err(link) = self.pool.serve(link) {
                     self.refuse(&link.socket);
                     registry.remove(&link);
-                    // The thread of an idle connection is then free for the next attempt.
+                    // Free the thread of an idle connection for the client's next attempt.
                     registry.evict_idle();
                 }
             }
@@ -247,7 +255,8 @@ impl Acceptor {
         }
     }
 
-    /// Waits briefly for a slot at the limit. Returns the socket if there is none.
+    /// Registers a connection, waiting briefly for a slot if the limit is reached. Returns the
+    /// socket as the error if no slot becomes free.
     fn register(
         &mut self,
         mut socket: TcpStream,
@@ -299,7 +308,7 @@ impl Acceptor {
     fn wait_for_client(&self) -> bool {
         let mut polled = vec![PollFd::new(&self.woken, PollFlags::IN)];
         polled.extend(self.listeners.iter().map(|it| PollFd::new(it, PollFlags::IN)));
-        // If it is interrupted or out of memory, let accept report the error.
+        // If `poll` is interrupted or out of memory, continue and let `accept` report the error.
         rustix::event::poll(&mut polled, None).is_err() || polled[0].revents().is_empty()
     }
 

@@ -1,7 +1,9 @@
-//! A small, strict HTTP/1.0 and HTTP/1.1 server.
+//! A small, strict HTTP/1.0 and HTTP/1.1 server, which carries both the client API and the traffic
+//! between nodes.
 //!
-//! It has no routing: a `Handler` processes each request on the connection's thread. httparse
-//! parses request heads. `tiny_http` supplies the message types and formats response heads.
+//! The server has no routing: each connection has a thread, on which a `Handler` processes its
+//! requests. httparse parses request heads. `tiny_http` only supplies the message types and formats
+//! response heads, because its own server has no timeouts or limits.
 //!
 //! ```text
 //!  listener -> registry -> pool -> connection: head -> body -> Handler -> reply
@@ -24,7 +26,8 @@
 //! Invariants:
 //! * No allocation is sized by a number that a client sent.
 //! * Only complete, strictly parsed requests are executed. Ambiguous framing closes the connection.
-//! * A truncated response never looks complete, not even to HTTP/1.0 after a kill.
+//! * A truncated response never looks complete. This holds even if the process is killed while it
+//!   answers an HTTP/1.0 client, for which closing the connection normally ends the body.
 
 mod body;
 mod connection;

@@ -1,7 +1,9 @@
-//! Sends a response body while it is being generated.
+//! Sends a response body while it is being generated, so that a large body need not fit in memory.
 //!
-//! The head goes out with the first bytes. If the producer finishes without sending anything, the
-//! body is sent with a `Content-Length`. An unfinished body never looks complete.
+//! A handler returns a producer (`Push`), which the connection's thread runs with an `Outlet` to
+//! write to. The response head is sent with the first bytes. If the producer finishes without
+//! sending anything, the body that it returns is sent with a `Content-Length`. An unfinished body
+//! never looks complete to the client.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};
@@ -75,7 +77,7 @@ impl Outlet<'_> {
         }
     }
 
-    /// Runs the producer `make` and returns whether the connection can be kept alive.
+    /// Runs `producer` and returns whether the connection can be kept alive.
     pub(super) fn run(mut self, make: Push) -> Result<bool, SendError> {
         let made = catch_unwind(AssertUnwindSafe(|| make(&mut self)));
         match made {
@@ -123,6 +125,8 @@ impl Outlet<'_> {
         reply::send(self.stream, self.head, reply, options)
     }
 
+    /// Formats the response head into `self.head`. Returns `None` if the status or a header is
+    /// invalid.
     fn print_head(&mut self, ending: &ReplyFraming) -> Option<()> {
         let keeps_alive = self.options.keeps_alive && !matches!(ending, ReplyFraming::Close);
         let options = SendOptions { keeps_alive, ..self.options };

@@ -1,7 +1,9 @@
-//! The pool of connection threads, which start on demand and exit when idle.
+//! The pool of threads that serve HTTP connections, one connection at a time. Threads start on
+//! demand and exit when they have been idle for a while.
 //!
-//! A connection goes to an idle thread that no other connection has claimed, or else to a new
-//! thread. It waits behind other connections only at the thread limit.
+//! The accept thread passes each connection to an idle thread that no other connection has claimed,
+//! or else to a new thread. A connection is queued behind others only when the pool has reached its
+//! thread limit.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,12 +14,13 @@ use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_GUARANTEED};
 use super::registry::ClientSocket;
 use crate::{memory, os};
 
-/// The threads of all pools in this process, and their limit.
+/// The number of threads in all pools of this process. `TOTAL_THREADS_MAX` limits it.
 static TOTAL_THREADS: AtomicUsize = AtomicUsize::new(0);
 static TOTAL_THREADS_MAX: OnceLock<usize> = OnceLock::new();
 
 /// Limits the threads of all listeners together, because their stacks share the address space with
-/// the heap. A connection without a thread gets a 503, but a failed allocation ends the process.
+/// the heap. A connection without a thread only gets a 503, whereas a failed allocation would end
+/// the process.
 pub(crate) fn limit_threads(max: usize) {
     TOTAL_THREADS_MAX.get_or_init(|| max);
 }
@@ -59,7 +62,8 @@ impl ThreadPool {
         Arc::new(Self { name: name.to_owned(), threads_max, work, tally, state, wake })
     }
 
-    /// Hands `link` to a thread. Returns it if no thread can be started.
+    /// Passes a connection to a thread. Returns the connection as the error if no thread can be
+    /// started.
     pub(super) fn serve(
         self: &Arc<Self>,
         link: Arc<ClientSocket>,

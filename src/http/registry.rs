@@ -1,9 +1,11 @@
-//! The sockets of open connections, tracked for admission, eviction and shutdown.
+//! Tracks the sockets of all open HTTP connections, so that the listener can enforce connection
+//! limits, evict idle connections and shut down.
 //!
-//! A connection is idle until a whole head arrives, and busy until its response is sent.
-//! Other threads close only idle connections, until a shutdown's grace period ends.
-//! Eviction spares a connection whose request has arrived, or which is too new to have sent one.
-//! One atomic state word settles the race between closing and starting a request.
+//! A connection is *idle* until a complete request head has arrived, and then *busy* until its
+//! response has been sent. Other threads close only idle connections, until the grace period of a
+//! shutdown ends. Eviction skips a connection that has unread input, or that is too new to have
+//! sent a request. One atomic state word per socket decides the race between closing the connection
+//! and starting a request on it.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -33,13 +35,13 @@ const NEW_FOR_MILLISECONDS: u64 = 100;
 pub(super) struct ClientSocket {
     pub(super) socket: TcpStream,
     pub(super) peer: SocketAddr,
-    /// Of the current request.
+    /// Whether the current request uses HTTP/1.0.
     pub(super) is_http_1_0: AtomicBool,
-    /// What a handler has left here, to be dropped with the connection.
+    /// A value that a handler has attached with `Client::keep`. It is dropped with the connection.
     pub(super) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub(super) tally: Arc<Tally>,
     number: u64,
-    /// The millisecond at which it was accepted.
+    /// When the connection was accepted, in milliseconds since the server started.
     opened: u64,
     state: AtomicU64,
 }
@@ -56,7 +58,8 @@ impl ClientSocket {
         rustix::io::ioctl_fionread(&self.socket).is_ok_and(|bytes| bytes > 0)
     }
 
-    /// Waits until a read is worth trying again, or fails with `TimedOut`.
+    /// Waits up to `time` for the socket to become readable, or fails with `TimedOut`. A signal
+    /// also ends the wait, so the next read may still find no data.
     pub(super) fn wait(&self, time: Duration) -> io::Result<()> {
         if time.is_zero() {
             return Err(ErrorKind::TimedOut.into());
@@ -68,7 +71,7 @@ impl ClientSocket {
         }
     }
 
-    /// The time is capped at one day. No caller waits that long.
+    /// Polls the socket for events. The timeout is capped at one day, which no caller reaches.
     fn poll(&self, wanted: PollFlags, time: Duration) -> rustix::io::Result<PollFlags> {
         let time = Timespec::try_from(time.min(Duration::from_secs(86_400))).expect("a day fits");
         let mut polled = [PollFd::new(&self.socket, wanted)];
@@ -90,12 +93,13 @@ impl ClientSocket {
         }
     }
 
-    /// Chooses whether closing the socket sends a reset. The kernel obeys this after a kill too.
+    /// Sets whether closing the socket sends a reset. This also applies if the process is killed.
     pub(super) fn reset_on_close(&self, resets: bool) -> io::Result<()> {
         Ok(set_socket_linger(&self.socket, resets.then_some(Duration::ZERO))?)
     }
 
-    /// Closes the connection if it is still idle. A request that races with this is not executed.
+    /// Closes the connection if it has stayed idle since `since`, and returns whether it was
+    /// closed. A request that races with the close is not executed.
     fn close_if_idle(&self, since: u64) -> bool {
         let state = &self.state;
         let free = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
@@ -115,7 +119,8 @@ impl Read for &ClientSocket {
     }
 }
 
-/// Writes carry only the messages of TLS itself, and block briefly.
+/// These writes carry only TLS protocol messages, and block at most briefly. Responses go through
+/// `TimedWriter`.
 impl Write for &ClientSocket {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(buffer)])
@@ -149,6 +154,7 @@ pub(super) struct SocketRegistry {
 #[derive(Default)]
 struct OpenSockets {
     links: BTreeMap<u64, Arc<ClientSocket>>,
+    /// The number of connections for each `address_group`.
     by_origin: BTreeMap<IpAddr, usize>,
     next: u64,
 }
@@ -164,7 +170,8 @@ impl SocketRegistry {
         }
     }
 
-    /// Registers a connection. At a limit, evicts the longest idle one, or else returns the socket.
+    /// Registers a connection. At a limit, evicts the connection that has been idle longest, or
+    /// returns the socket as the error if none can be evicted.
     pub(super) fn admit(
         &self,
         socket: TcpStream,
@@ -202,7 +209,8 @@ impl SocketRegistry {
         Ok(link)
     }
 
-    /// Evicts the longest idle connection, if any, to free a descriptor.
+    /// Evicts the connection that has been idle longest, to free a file descriptor. Returns false
+    /// if none can be evicted.
     pub(super) fn evict_idle(&self) -> bool {
         self.evict(&mut os::lock(&self.open), None)
     }
@@ -265,12 +273,13 @@ impl SocketRegistry {
         !self.is_closing()
     }
 
-    /// Whether the server is shutting down, so that replies say `Connection: close`.
+    /// Whether the server is shutting down, in which case responses carry `Connection: close`.
     pub(super) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::SeqCst)
     }
 
-    /// Closes idle connections, waits up to `grace` for busy ones, then resets those.
+    /// Closes idle connections, waits up to `grace` for busy ones, and resets any that are still
+    /// busy.
     pub(super) fn close(&self, grace: Duration) {
         self.closing.store(true, Ordering::SeqCst);
         let open = os::lock(&self.open);

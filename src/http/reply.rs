@@ -1,8 +1,9 @@
-//! Sends responses. `tiny_http` formats the head, and this file frames the body.
+//! Sends a handler's response to the client. `tiny_http` formats the head, and this module frames
+//! the body.
 //!
-//! `tiny_http` has its own chunking rules, buffers HTTP/1.0 bodies, and ends a chunked body cleanly
-//! even if its source failed. So it is given a length of 0, and that last header line is then
-//! replaced with the real framing.
+//! `tiny_http` cannot be used for bodies: it has its own chunking rules, buffers HTTP/1.0 bodies,
+//! and ends a chunked body cleanly even if its source failed. It is therefore given an empty body,
+//! and the `Content-Length: 0` that it prints last is replaced with the real framing.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read, Write as _};
@@ -33,13 +34,14 @@ const RESERVED: [&str; 8] = [
     "upgrade",
 ];
 
-/// The end of each head that tiny_http prints for us.
+/// The end of every head that `tiny_http` formats. It is replaced with the real framing.
 const PRINTED_END: &[u8] = b"Content-Length: 0\r\n\r\n";
 
-/// A longer head is unusual, and each connection would hold it.
+/// Size limit for a cached head. Longer heads are unusual, and every connection would keep one.
 const KEPT_BYTES_MAX: usize = 512;
 
-/// The last head of a connection. Within the second of its date, the next is usually the same.
+/// The last response head that this thread formatted. The next head is usually identical until the
+/// `Date` header changes, which happens once a second.
 #[derive(Default)]
 struct CachedHead {
     second: u64,
@@ -72,7 +74,7 @@ impl SendOptions {
 /// Why a response was not fully sent. The caller must reset the connection.
 #[derive(Debug)]
 pub(super) enum SendError {
-    /// The client went away, or did not accept bytes in time.
+    /// The client disconnected, or did not accept bytes in time.
     Client,
     /// The body's source failed, panicked or ended early.
     Source(io::Error),
@@ -84,10 +86,12 @@ pub(super) enum ReplyFraming {
     NoBody,
     Length(u64),
     Chunks,
+    /// Closing the connection ends the body (HTTP/1.0).
     Close,
 }
 
-/// Sends `reply` and returns whether the connection can be kept alive. `scratch` buffers the head.
+/// Sends `reply` and returns whether the connection can be kept alive. The response head is
+/// formatted in `head_buffer`.
 pub(super) fn send(
     stream: &mut ClientStream,
     scratch: &mut Vec<u8>,
@@ -175,7 +179,7 @@ pub(super) fn print_head(
     Some(())
 }
 
-/// Prints a head up to its framing.
+/// Formats the status line and all headers except those for framing and `Connection`.
 fn print_fields(out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()> {
     let mut printed = Vec::with_capacity(headers.len() + 1);
     printed.push(header("Server", SERVER)?);
@@ -193,7 +197,7 @@ fn print_fields(out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()
 
 /// Builds a header, rejecting characters that would allow header injection.
 fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
-    // Without an early exit, the compiler checks many bytes at a time.
+    // `fold` has no early exit, unlike `all`, so the compiler can vectorise the check.
     let all =
         |text: &str, is_fine: fn(u8) -> bool| text.bytes().fold(true, |all, it| all & is_fine(it));
     let is_sound = !name.is_empty()

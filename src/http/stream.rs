@@ -1,7 +1,8 @@
-//! Socket I/O with timeouts for one connection. TLS is delegated to `encrypted`.
+//! Socket I/O with timeouts for one HTTP connection. `ClientStream` hides from the request loop
+//! whether the connection uses TLS, which is implemented in `http::encrypted`.
 //!
-//! Writes and the first read of a head use socket timeouts, which saves a system call per request.
-//! Other reads call `poll`, and only when no data is available.
+//! Writes and the first read of a request head use socket timeouts, which saves a system call per
+//! request. Other reads call `poll`, but only when no data is available.
 
 use std::io::{self, ErrorKind, IoSlice, Read as _, Write as _};
 use std::net::Shutdown;
@@ -16,13 +17,15 @@ use super::writing::{TimedWriter, WriteTimeout};
 use crate::os::{SendWindow, SpinWait};
 use crate::tls::{self, Doorkeeper, Session};
 
-/// The most parts of a write: a head, and a chunk between its size and its end.
+/// The maximum number of slices in one write: the response head, a chunk's size line, its data and
+/// its closing CRLF.
 const PARTS_MAX: usize = 4;
 
 /// Reads and writes of one connection.
 pub(super) struct ClientStream {
     pub(super) link: Arc<ClientSocket>,
     write_timeout: WriteTimeout,
+    /// Paces responses, if the listener was started with pacing.
     pub(super) window: Option<SendWindow>,
     /// How long `read_idle` waits.
     idle_timeout: Duration,

@@ -1,4 +1,4 @@
-//! The request and response types that handlers use.
+//! The interface between the HTTP server and its handlers: `Handler`, `Request` and `Reply`.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -15,13 +15,14 @@ use super::registry::ClientSocket;
 
 /// A request with a validated head and an unread body.
 pub struct Request<'c> {
-    /// The method; one that is not registered is `NonStandard`.
+    /// The request method. A method that is not registered is `NonStandard`.
     pub method: Method,
     /// The path, not decoded. Starts with `/`, or is `*` for `OPTIONS *`.
     pub path: String,
     /// The query string, not decoded; empty if there is none.
     pub query: String,
-    /// Names as sent, and trimmed values without control characters. Invalid UTF-8 becomes U+FFFD.
+    /// The headers: names as sent, and trimmed values without control characters. Invalid UTF-8
+    /// becomes U+FFFD.
     pub headers: Vec<(String, String)>,
     /// The client's address.
     pub peer: SocketAddr,
@@ -43,7 +44,8 @@ impl Request<'_> {
         named.map(|(_, value)| value.as_str())
     }
 
-    /// Whether a program on this machine has sent it, and shows no sign of doing so for another.
+    /// Whether the request comes from a program on this host and shows no sign of having been
+    /// relayed for someone else, as a proxy or a browser would do.
     pub(crate) fn is_from_this_machine(&self) -> bool {
         let (link, peer) = (&self.client.link, self.peer.ip().to_canonical());
         // The client of a Unix socket has the unspecified address.
@@ -54,7 +56,7 @@ impl Request<'_> {
             let name = name.to_ascii_lowercase();
             name.contains("forwarded") || name.ends_with("-ip") || name == "via" || name == "origin"
         });
-        // Unless it is told otherwise, nginx adds no header, but speaks HTTP/1.0.
+        // By default, nginx adds no forwarding header, but it does use HTTP/1.0.
         is_local && !is_relayed && !link.is_http_1_0.load(Ordering::Relaxed)
     }
 }
@@ -76,17 +78,18 @@ impl Client {
         self.link.is_gone()
     }
 
-    /// Ends a wait for more of the request. The response can still be sent.
+    /// Interrupts a read that is waiting for more of the request. The response can still be sent.
     pub(crate) fn stop_reading(&self) {
         self.link.socket.shutdown(std::net::Shutdown::Read).ok();
     }
 
-    /// Ends a wait for the client to take more of the response.
+    /// Resets the connection, which interrupts a write that is waiting for the client.
     pub(crate) fn reset(&self) {
         self.link.reset();
     }
 
-    /// Keeps a value until the connection ends. Only the first call on a connection makes one.
+    /// Attaches a value to the connection, which keeps it alive until the connection ends. Only the
+    /// first call on a connection runs `make`; later calls return the same value.
     pub(crate) fn keep(
         &self,
         make: impl FnOnce() -> Arc<dyn Any + Send + Sync>,
@@ -123,12 +126,12 @@ impl Reply {
     }
 }
 
-/// Name and value of a reply's header. Most values are the same in every reply.
+/// The name and value of a response header. Most values are static, so they need no allocation.
 pub type Header = (&'static str, Cow<'static, str>);
 
 /// A reply's body.
 pub enum Content {
-    /// None: `Content-Length: 0` (or nothing, for 204 and 304).
+    /// No body. The response has `Content-Length: 0`, except with status 204 or 304.
     Empty,
     /// A body in memory.
     Bytes(Vec<u8>),

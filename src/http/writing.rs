@@ -1,6 +1,8 @@
-//! Socket writes with the timeouts for slow clients, used for both plain and TLS responses.
+//! Socket writes that enforce the timeouts for slow clients. `http::stream` uses them for both
+//! unencrypted and TLS responses.
 //!
-//! Only time spent waiting for the client counts, not time spent generating the response.
+//! A response fails if the client stalls for too long, or if its average rate is too low. Only time
+//! spent waiting for the client counts, not time spent generating the response.
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::time::{Duration, Instant};

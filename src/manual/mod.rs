@@ -1,8 +1,9 @@
 //! The manual, which is compiled into both programs.
 //!
-//! Each page is a Markdown file, printed unrendered. Its file name is the topic for `quorlite help
-//! TOPIC` and `quorlited help TOPIC`. `help` also explains commands. A page hides a command of
-//! its name, whose options `--help` still shows.
+//! Each page is a Markdown file that is printed unrendered. Its file name is the topic for
+//! `quorlite help TOPIC` and `quorlited help TOPIC`. `help` also explains commands. If a page and a
+//! command have the same name, `help` prints the page, and the command's `--help` still shows its
+//! options.
 
 use std::fmt::Write as _;
 
@@ -18,14 +19,15 @@ pub struct Page {
     pub text: &'static str,
 }
 
-/// A page as the programs hold it. They never use [`PAGES`], so the linker leaves its texts out.
+/// A compressed page, as the programs embed it. They never use [`PAGES`], so the linker omits the
+/// uncompressed texts.
 pub(crate) struct PackedPage {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,
     pub(crate) text: PackedText,
 }
 
-/// Takes the file name and the summary of each page.
+/// Defines `PAGES` and `PACKED_PAGES` from the file name and the summary of each page.
 macro_rules! pages {
     ($(($name:literal, $about:literal),)*) => {
         /// All pages: the guides, and then the reference.
@@ -38,7 +40,8 @@ macro_rules! pages {
     };
 }
 
-/// How many pages at the start of `PAGES` are guides, which one follows from top to bottom.
+/// How many pages at the start of `PAGES` are guides, which are meant to be followed from top to
+/// bottom.
 const GUIDES: usize = 6;
 
 pages![
@@ -93,12 +96,12 @@ pub(crate) fn text(name: &str) -> Option<String> {
 }
 
 fn position(name: &str) -> Option<usize> {
-    // That page was released under another name than its title.
+    // The page titled "Timelines" was released under the name "histories".
     let name = if name == "timelines" { "histories" } else { name };
     PACKED_PAGES.iter().position(|page| page.name == name)
 }
 
-/// The list of all pages, a line each, under the headings of the guides and the reference.
+/// Lists all pages, one per line, under the headings for the guides and the reference.
 #[must_use]
 pub fn topics() -> String {
     let mut text = String::new();

@@ -1,75 +1,83 @@
-//! The account of one piece of work. While it runs, its thread's allocations are charged to it.
+//! Charges allocations to the *job* (a unit of work, such as a request) that runs on the current
+//! thread, so that they stay within the memory budget.
 //!
-//! SQLite's allocator calls [`charge`] and [`refund`], and so does our code for buffers that grow
-//! with a request. A thread without a job is never refused: its work is bounded in other ways.
+//! A job has an account with a reservation in the work pool, which grows and shrinks with the job's
+//! usage. SQLite's allocator calls [`charge`] and [`refund`], and so does our own code for buffers
+//! that grow with a request. Allocations on a thread without a job are never refused, because its
+//! work is bounded in other ways.
 //!
-//! A client's job waits in the allocator until the pool has enough. The writer thread must not
-//! wait, so its job fails instead. The caller then waits for the memory, lends it, and sends the
-//! write again.
+//! A client's job waits inside the allocator until the pool has enough memory. The writer thread
+//! must not wait, so its job fails instead. The thread that submitted the write then waits for the
+//! memory, lends it to the writer (`lend_to_writer`), and submits the write again.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::pool::{MemoryShortage, MemoryTimeout, Reservation};
 
-/// A job draws from the pool in steps of at least this size, so that it rarely takes the lock.
+/// A job reserves memory in steps of at least this size, so that it rarely takes the pool's lock.
 const STEP_BYTES: u64 = 64 << 10;
 
-/// A smaller allocation is tiny. SQLite makes those under locks that other threads need.
+/// Allocations below this size count as tiny. SQLite makes tiny allocations while holding locks
+/// that other threads need, so they should not wait.
 const TINY_BYTES: u64 = 1 << 10;
 
-/// Tiny allocations neither wait nor fail until they exceed the job's memory by this much.
+/// Tiny allocations neither wait nor fail until they exceed the job's reservation by this much.
 const TINY_DEBT_BYTES: u64 = 32 << 10;
 
-/// After a refusal, SQLite gets this much more, so that it can roll back.
+/// After an allocation has been refused, the job may exceed its reservation by this much, so that
+/// SQLite can roll back.
 const ROLLBACK_BYTES: u64 = 512 << 10;
 
-/// An entry's results up to this size take nothing from the pool, so small writes never wait.
+/// The results of one log entry need no memory from the pool up to this size, so that small writes
+/// never wait.
 const RESULT_BYTES_FREE: u64 = 64 << 10;
 
-/// Memory that a waiting client holds for the writer thread.
+/// Bytes that a waiting client has reserved on behalf of the writer thread.
 static LENT: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     static RUNNING: RefCell<Option<JobAccount>> = const { RefCell::new(None) };
 }
 
-/// Work that draws from [`super::work`].
+/// A unit of work whose allocations are reserved from [`super::work`].
 pub(crate) struct MemoryJob(Option<JobAccount>);
 
 struct JobAccount {
     held: Reservation,
     timeout: MemoryTimeout,
-    /// What it has from the start, for buffers that are not charged one by one.
+    /// Bytes charged from the start, for buffers that are not charged individually.
     base: u64,
     used: u64,
-    /// Memory from the other pool, which it uses first.
+    /// Memory from the pool for requests, which the job uses before it reserves more.
     borrowed: Option<Reservation>,
-    /// Results that outlive the job.
+    /// Bytes of results that outlive the job.
     kept: u64,
+    /// Set only for a job of the writer thread.
     writer: Option<WriterAllowance>,
     shortage: Option<MemoryShortage>,
-    /// Whether the running statement has met a refusal.
+    /// Whether an allocation of the running statement has been refused.
     is_refused: bool,
 }
 
 #[derive(Clone, Copy)]
 struct WriterAllowance {
-    /// The part of the node's own share that it may use.
+    /// Bytes of the node's own share that the writer may use before it needs the pool.
     allowance: u64,
-    /// With several requests, a shortage does not show which of them is too large.
+    /// Whether the job runs a single request. With several requests, a shortage does not show which
+    /// of them is too large.
     has_one_request: bool,
 }
 
 impl MemoryJob {
-    /// Waits for its turn and for `base` bytes.
+    /// Starts a client's job. Waits in the pool's queue until `base` bytes are available.
     pub(crate) fn begin(base: u64, timeout: MemoryTimeout) -> Result<Self, MemoryShortage> {
         let mut held = super::work().hold();
         held.grow_to((base + STEP_BYTES).saturating_sub(super::shares().job_bytes), &timeout)?;
         Ok(Self(Some(JobAccount { base, used: base, ..JobAccount::new(held, timeout) })))
     }
 
-    /// Begins the writer thread's job for some requests. It never waits.
+    /// Starts the writer thread's job for a batch of `requests` requests. This job never waits.
     pub(crate) fn of_writer(allowance: u64, requests: usize) -> Self {
         let writer = Some(WriterAllowance { allowance, has_one_request: requests == 1 });
         Self(Some(JobAccount {
@@ -85,7 +93,7 @@ impl MemoryJob {
         }
     }
 
-    /// Runs `work` at this job's expense.
+    /// Runs `work` on this thread, charging its allocations to this job.
     pub(crate) fn run<T>(&mut self, work: impl FnOnce() -> T) -> T {
         /// Swaps the accounts back, also after a panic.
         struct AccountGuard<'j>(&'j mut Option<JobAccount>);
@@ -99,7 +107,7 @@ impl MemoryJob {
         work()
     }
 
-    /// The refusal that the job has met.
+    /// Returns the reason if an allocation of this job has been refused.
     pub(crate) fn shortage(&self) -> Option<MemoryShortage> {
         self.0.as_ref().and_then(|account| account.shortage)
     }
@@ -120,7 +128,7 @@ impl JobAccount {
         }
     }
 
-    /// What the job must hold in the pool to use `more` bytes.
+    /// Returns the size that the reservation must have for the job to use `more` additional bytes.
     fn needs(&self, more: u64) -> u64 {
         let used = self.used.saturating_add(more);
         let own = self.borrowed.as_ref().map_or(0, Reservation::bytes) + super::shares().job_bytes;
@@ -145,6 +153,8 @@ impl JobAccount {
         Ok(())
     }
 
+    /// Grows the reservation to at least `required` for an allocation of `bytes`, unless the
+    /// allowed overdraft or the memory lent to the writer covers it.
     fn cover(&mut self, needs: u64, bytes: u64) -> Result<(), MemoryShortage> {
         let lent = if self.writer.is_some() { LENT.load(Ordering::Relaxed) } else { 0 };
         let debt_max = match self.shortage {
@@ -177,7 +187,8 @@ impl JobAccount {
     }
 }
 
-/// Runs `work` on this thread's account, unless it has none or is waiting with it.
+/// Runs `work` on the account of this thread's job. Returns `None` if there is no job, or if its
+/// account is already in use because the thread is waiting for memory.
 fn with_account<T>(work: impl FnOnce(&mut JobAccount) -> T) -> Option<T> {
     RUNNING.try_with(|running| running.try_borrow_mut().ok()?.as_mut().map(work)).ok().flatten()
 }
@@ -187,13 +198,14 @@ pub(crate) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
     MemoryJob(None).run(work)
 }
 
-/// Charges an allocation to this thread's job. It may wait.
+/// Charges an allocation to this thread's job. May wait for memory.
 pub(crate) fn charge(bytes: usize) -> Result<(), MemoryShortage> {
     with_account(|account| account.charge(bytes as u64)).unwrap_or(Ok(()))
 }
 
-/// Waits for buffers of a fixed size. A thread with a job gets them for as long as the job lasts,
-/// because a second holder on the thread could wait for the first.
+/// Waits for memory for fixed-size buffers. If the thread has a job, the memory is charged to that
+/// job until it ends and `None` is returned, because a second reservation on the same thread could
+/// wait for the first.
 pub(crate) fn reserve(bytes: u64) -> Result<Option<Reservation>, MemoryShortage> {
     match with_account(|account| account.charge(bytes)) {
         Some(charged) => charged.map(|()| None),
@@ -201,12 +213,12 @@ pub(crate) fn reserve(bytes: u64) -> Result<Option<Reservation>, MemoryShortage>
     }
 }
 
-/// Takes a charge back.
+/// Reverses a `charge` after the memory has been freed.
 pub(crate) fn refund(bytes: usize) {
     with_account(|account| account.refund(bytes as u64));
 }
 
-/// Charges a write's result, which stays in memory until its client has it.
+/// Charges the result of a write, which stays in memory until it has been sent to the client.
 pub(crate) fn keep(bytes: u64) -> Result<(), MemoryShortage> {
     let keep = |account: &mut JobAccount| {
         account.kept += bytes;
@@ -220,18 +232,19 @@ pub(crate) fn used() -> u64 {
     with_account(|account| account.used).unwrap_or(0)
 }
 
-/// The refusal that this thread's job has met.
+/// Returns the reason if an allocation of this thread's job has been refused.
 pub(crate) fn shortage() -> Option<MemoryShortage> {
     with_account(|account| account.shortage).flatten()
 }
 
-/// Whether the running statement has met a refusal, and must be interrupted. An aggregate function
-/// would go through all its rows before it reports that.
+/// Whether an allocation of the running statement has been refused, so that the statement must be
+/// interrupted. Otherwise an aggregate function would process all its rows before it reports the
+/// failure.
 pub(crate) fn is_refused() -> bool {
     with_account(|account| account.is_refused).unwrap_or(false)
 }
 
-/// Marks the boundary between two statements.
+/// Clears the `is_refused` flag between two statements.
 pub(crate) fn next_statement() {
     with_account(|account| account.is_refused = false);
 }

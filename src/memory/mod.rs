@@ -1,22 +1,28 @@
-//! The memory budget, which bounds the peak resident size of the server.
+//! The memory budget (`-memory-max`), which bounds the peak resident size of the server.
+//!
+//! At startup the budget is divided into *shares*. The program, the node's own buffers and the
+//! connections get fixed shares. Whatever grows with a client's request is reserved from a *pool*,
+//! and the request waits while the pool is exhausted.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `shares` | how the budget is divided |
-//! | `queue` | who gets memory next; pure |
-//! | `pool` | a share that threads wait for |
-//! | `spare` | lends what clients are not using to the write-back cache |
+//! | `shares` | divides the budget |
+//! | `queue` | decides which waiter gets memory next; a pure state machine |
+//! | `pool` | a share from which threads reserve memory, waiting if necessary |
+//! | `spare` | lends memory that clients are not using to the write-back cache |
 //! | `job` | the account of one thread's work, which SQLite's allocator charges |
 //!
-//! Clients draw from two pools, always in this order: one for requests, then [`work`]. Nobody waits
-//! for the first while holding the second, and the writer thread waits for neither.
+//! Clients reserve from two pools, always in this order: the pool for request bodies and
+//! statements, then [`work`]. No thread waits for the first while holding memory from the second,
+//! so requests cannot deadlock. The writer thread waits for neither.
 //!
 //! A process that never calls [`install`], such as the client, has no budget.
 //!
-//! The leader's budget decides what may be written. A small follower still applies whatever a large
-//! leader commits. A value that a node has written can be read, dumped and restored with the same
-//! budget. The exception is the dump of a large text that is in UTF-16, or that uses nearly all of
-//! ASCII's 128 characters. Below about 400M, large requests wait while a load runs.
+//! The leader's budget decides what may be written. A follower with a small budget still applies
+//! whatever a larger leader commits. A value that a node has written can be read, dumped and
+//! restored with the same budget. The exception is the dump of a large text that is in UTF-16, or
+//! that uses nearly all of ASCII's 128 characters. With a budget below about 400M, large requests
+//! wait while a load (an upload of a database or of SQL text) runs.
 
 mod job;
 mod pool;
@@ -39,7 +45,8 @@ static SHARES: OnceLock<MemoryShares> = OnceLock::new();
 /// Sets the budget of this process. Call it once, before any other thread starts.
 pub(crate) fn install(shares: MemoryShares) {
     SHARES.get_or_init(|| shares);
-    // rusqlite panics if SQLite has no memory for a value. That is caught, and is no defect.
+    // rusqlite panics if SQLite has no memory for a value. That panic is caught and is not a bug,
+    // so do not report it.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if shortage().is_none() {
@@ -48,7 +55,7 @@ pub(crate) fn install(shares: MemoryShares) {
     }));
 }
 
-/// The shares of this process.
+/// Returns how this process's budget is divided. Everything is unlimited before `install`.
 pub(crate) fn shares() -> &'static MemoryShares {
     SHARES.get().unwrap_or(&MemoryShares::UNLIMITED)
 }
@@ -71,10 +78,11 @@ pub(crate) fn spare() -> &'static Arc<SpareMemory> {
     &SPARE
 }
 
-/// Keeps the memory of a connection's thread from being lent.
+/// Claims the memory of a connection's thread, so that it is not lent to the cache.
 pub(crate) fn claim_connection() -> Claim {
-    /// A thread that has served a request keeps about 48 KiB, which is more than its share. Without
-    /// a loan, the unused part of the pools covers the difference.
+    /// A thread that has served a request keeps about 48 KiB, which is more than a connection's
+    /// share. The unused part of the pools normally covers the difference, but not while it is lent
+    /// to the cache.
     const SHARES_CLAIMED: u64 = 2;
     spare().claim_until_drop(SHARES_CLAIMED * shares().connection_bytes)
 }

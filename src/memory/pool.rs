@@ -1,4 +1,10 @@
-//! A share of the budget that threads draw from, and wait for in order.
+//! A memory pool: a share of the memory budget from which threads reserve bytes, waiting in order
+//! if too few are free.
+//!
+//! A pool only does the accounting and allocates nothing. Each *holder* has a `Reservation`, which
+//! can grow and shrink, and which is released on drop. `memory::queue` decides whose turn it is;
+//! this module adds the lock, the timeouts and the waking of threads. Reserved bytes are also
+//! reported to `memory::spare`, so that they are not lent to the cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
@@ -9,22 +15,22 @@ use super::queue::{PoolSize, QueueTicket, ResizeRequest, WaitQueue};
 use crate::os::lock;
 use crate::util::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 
-/// How often a waiter looks whether it is still wanted.
+/// How often a waiting thread checks whether its work has been cancelled.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// The time limit of work that has none of its own. A request's default is the same.
+/// The wait timeout for work that has no timeout of its own. It equals a request's default timeout.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// The writer thread's ticket. All clients wait for it.
+/// The writer thread's ticket, which comes before those of all clients.
 const FIRST: QueueTicket = 0;
 
-/// Why there is no memory.
+/// Why memory could not be reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
 pub(crate) enum MemoryShortage {
-    /// It would not fit even if nothing else ran.
+    /// The work would not fit even if nothing else were running.
     ExceedsLimit,
-    /// Others hold it, and the time to wait is over.
+    /// Other work holds the memory, and the wait timed out or was cancelled.
     Busy,
 }
 
@@ -50,7 +56,7 @@ impl MemoryShortage {
 #[derive(Clone)]
 pub(crate) struct MemoryTimeout {
     pub(crate) time_max: Duration,
-    /// Polled while waiting. False ends the wait.
+    /// Polled while waiting. Returning false cancels the wait.
     pub(crate) is_wanted: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -59,20 +65,22 @@ impl MemoryTimeout {
     pub(crate) const DEFAULT: Self = Self { time_max: WAIT_DEFAULT, is_wanted: None };
 }
 
-/// The figures of a pool.
+/// A pool's statistics. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PoolStats {
     pub(crate) size: u64,
+    /// The most that a single holder can reserve.
     pub(crate) size_for_one: u64,
     pub(crate) held: u64,
     pub(crate) waiting: u64,
-    /// How often somebody had to wait, gave up waiting, or asked for too much.
+    /// The number of waits so far. `timeouts` counts the waits that were abandoned, and `refusals`
+    /// the requests that could never fit.
     pub(crate) waits: u64,
     pub(crate) timeouts: u64,
     pub(crate) refusals: u64,
 }
 
-/// A share of the budget.
+/// A share of the budget from which threads reserve memory.
 #[derive(Debug)]
 pub(crate) struct MemoryPool {
     size: PoolSize,
@@ -88,31 +96,34 @@ impl MemoryPool {
         Self::admitting(size, u64::MAX)
     }
 
-    /// Creates a pool in which newcomers wait while the sum would exceed `admitted_max`.
+    /// Creates a pool in which new holders wait while the total reserved would exceed
+    /// `admitted_max`.
     pub(crate) fn admitting(size: PoolSize, admitted_max: u64) -> Arc<Self> {
         let (queue, tickets) = (Mutex::new(WaitQueue::new(size, admitted_max)), (FIRST + 1).into());
         let [waits, timeouts, refusals] = Default::default();
         Arc::new(Self { size, queue, tickets, waits, timeouts, refusals })
     }
 
-    /// Takes a ticket for the queue, with no memory yet.
+    /// Creates an empty reservation, whose ticket fixes its position in the queue.
     pub(crate) fn hold(self: &Arc<Self>) -> Reservation {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         Reservation { pool: Arc::clone(self), ticket, bytes: 0 }
     }
 
+    /// Creates an empty reservation for the writer thread, at the front of the queue.
     pub(super) fn hold_first(self: &Arc<Self>) -> Reservation {
         Reservation { pool: Arc::clone(self), ticket: FIRST, bytes: 0 }
     }
 
-    /// Waits for `bytes`, or for the most that one holder can get. It is for buffers of a fixed
-    /// size, which must work under any budget.
+    /// Waits for `bytes`, or for the most that one holder can get if that is less. This is meant
+    /// for fixed-size buffers, which must work under any budget.
     pub(super) fn take_up_to(self: &Arc<Self>, bytes: u64) -> Result<Reservation, MemoryShortage> {
         let mut held = self.hold();
         held.grow_to(bytes.min(self.size.largest), &MemoryTimeout::DEFAULT).map(|()| held)
     }
 
-    /// Records memory that is in use already, so that others wait for it.
+    /// Reserves memory that is already in use, without waiting, so that other holders take it into
+    /// account.
     pub(crate) fn record(self: &Arc<Self>, bytes: u64) -> Reservation {
         let mut held = self.hold();
         if bytes > 0 {
@@ -123,6 +134,7 @@ impl MemoryPool {
         held
     }
 
+    /// Returns the most that a single holder can reserve.
     pub(crate) const fn size_for_one(&self) -> u64 {
         self.size.largest
     }
@@ -140,7 +152,7 @@ impl MemoryPool {
         }
     }
 
-    /// Counts work that can never fit.
+    /// Counts a request that can never fit, and returns its error.
     pub(crate) fn refuse(&self) -> MemoryShortage {
         self.refusals.fetch_add(1, Ordering::Relaxed);
         MemoryShortage::ExceedsLimit
@@ -169,13 +181,14 @@ impl MemoryPool {
     }
 }
 
+/// Grants the waiting requests that now fit, and wakes their threads after releasing the lock.
 fn serve(mut queue: MutexGuard<'_, WaitQueue<Thread>>) {
     let served = queue.serve();
     drop(queue);
     served.iter().for_each(Thread::unpark);
 }
 
-/// Memory from a pool. It goes back on drop.
+/// Memory reserved from a pool. Dropping the reservation releases it.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pool: Arc<MemoryPool>,
@@ -192,7 +205,7 @@ impl Reservation {
         &self.pool
     }
 
-    /// Waits until it holds at least `bytes`. An error changes nothing.
+    /// Waits until the reservation has at least `bytes`. On error, its size is unchanged.
     pub(crate) fn grow_to(
         &mut self,
         bytes: u64,
@@ -224,12 +237,13 @@ impl Reservation {
         })
     }
 
-    /// Gives back all but `bytes`.
+    /// Releases all but `bytes`.
     pub(crate) fn shrink_to(&mut self, bytes: u64) {
         if bytes >= self.bytes {
             return;
         }
-        // The next large holder may want blocks of another size than those that malloc has kept.
+        // Return freed memory to the system, because the next large holder may need blocks of a
+        // different size from those that malloc has kept.
         if self.bytes.saturating_sub(bytes) > self.pool.size.common / 2 {
             crate::os::return_memory();
         }

@@ -1,22 +1,27 @@
-//! Decides who gets memory from a pool next. It has no clock, lock or thread.
+//! Decides which request for memory from a pool is granted next. This is a pure state machine
+//! without a clock, lock or thread; `memory::pool` drives it.
 //!
-//! Nobody knows in advance how much a statement needs, so holders ask for more while they hold
-//! some. They cannot wait for each other forever: all but the largest share the common part, and
-//! the largest has a part of its own. So the largest can always grow, finish and free memory.
+//! The memory that a statement needs is not known in advance, so *holders* (owners of a
+//! reservation) request more while they already hold some. That could deadlock, so a pool has two
+//! parts: one for the largest holder, and a common part that all other holders share. The largest
+//! holder can therefore always grow, finish and free its memory.
+//!
+//! Waiters are served in ticket order, except that a small request may overtake a large one (more
+//! than half of the common part) if it does not delay the large one.
 
 use std::collections::BTreeMap;
 
 /// The two parts of a pool, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PoolSize {
-    /// For all holders but the largest.
+    /// The part shared by all holders except the largest.
     pub(crate) common: u64,
     /// The most that one holder can get.
     pub(crate) largest: u64,
 }
 
 impl PoolSize {
-    /// Far more than any machine has, and small enough to add up.
+    /// Far more than any machine has, but small enough that sums do not overflow.
     pub(super) const UNLIMITED: Self = Self { common: 1 << 60, largest: 1 << 60 };
 
     pub(crate) const fn bytes(self) -> u64 {
@@ -27,7 +32,7 @@ impl PoolSize {
 /// A holder's position in the queue. Lower numbers are served first.
 pub(super) type QueueTicket = u64;
 
-/// A holder's request to grow.
+/// A holder's request to change its reservation from `from` to `to` bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResizeRequest {
     pub(super) ticket: QueueTicket,
@@ -35,12 +40,13 @@ pub(super) struct ResizeRequest {
     pub(super) to: u64,
 }
 
-/// The kinds of requests that wait in front of one.
+/// Which kinds of requests are waiting ahead of a given request.
 #[derive(Clone, Copy, Default)]
 struct WaitersAhead {
     small: bool,
     large: bool,
-    /// A newcomer that waits for holders to leave, and so must not hold them up.
+    /// A new holder that is waiting because of `admitted_max`. It needs existing holders to finish,
+    /// so it must not block them.
     unadmitted: bool,
 }
 
@@ -48,10 +54,10 @@ struct WaitersAhead {
 #[derive(Debug)]
 pub(super) struct WaitQueue<W> {
     size: PoolSize,
-    /// No newcomer is admitted beyond this sum, unless it is alone.
+    /// A new holder must wait if the total would exceed this, unless the pool is empty.
     admitted_max: u64,
     held: u64,
-    /// The largest holder and its bytes. Without one, all holders fit into the common part.
+    /// The largest holder and its bytes. If this is `None`, all holders fit into the common part.
     largest: Option<(QueueTicket, u64)>,
     waiting: BTreeMap<QueueTicket, (ResizeRequest, W)>,
 }
@@ -69,7 +75,7 @@ impl<W> WaitQueue<W> {
         self.waiting.len()
     }
 
-    /// Grants a request if it is its turn and it fits.
+    /// Grants a request if it is its turn and it fits. Returns whether it was granted.
     pub(super) fn grant(&mut self, request: ResizeRequest) -> bool {
         let earlier = self.waiting.range(..request.ticket).map(|(_, (request, _))| *request);
         let may = self.may_grant(
@@ -96,14 +102,14 @@ impl<W> WaitQueue<W> {
         self.waiting.remove(&ticket).is_some()
     }
 
-    /// Adds a holder that will not grow, whether or not it fits. The largest keeps its part, or
-    /// it might wait for those that wait for it.
+    /// Adds a holder that will not grow, whether or not it fits. The current largest holder keeps
+    /// its part, because it might otherwise wait for holders that are waiting for it.
     pub(super) fn add(&mut self, ticket: QueueTicket, bytes: u64) {
         self.held += bytes;
         self.largest.get_or_insert((ticket, bytes));
     }
 
-    /// Changes what a holder has. It must be less, or be allowed.
+    /// Resizes a reservation. The request must shrink it, or `may_grant` must have allowed it.
     pub(super) fn set(&mut self, ResizeRequest { ticket, from, to }: ResizeRequest) {
         self.held = self.held - from + to;
         if self.largest.is_none_or(|(largest, bytes)| largest == ticket || to > bytes) {
@@ -144,13 +150,14 @@ impl<W> WaitQueue<W> {
         }
     }
 
-    /// A small request may pass a large one, but only into the common part, so it does not delay
-    /// it.
+    /// Whether a request can be granted now. A small request may overtake a large one, but only
+    /// into the common part, so that it does not delay the large one.
     fn may_grant(&self, request: ResizeRequest, ahead: WaitersAhead) -> bool {
         let (largest, largest_bytes) = self.largest.unzip();
         let (sum, largest_bytes) =
             (self.held - request.from + request.to, largest_bytes.unwrap_or(0));
-        // A small holder has no claim to the part that a large request waits for.
+        // A holder that is the largest but still small may not use the part that a large request is
+        // waiting for.
         let uses_own_part = self.is_large(largest_bytes) || self.held > self.size.common;
         if largest == Some(request.ticket) && (uses_own_part || !ahead.large) {
             return true;

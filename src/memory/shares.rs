@@ -1,81 +1,93 @@
-//! Divides the budget. Every limit on memory follows from here.
+//! Divides the memory budget into shares at startup. Every memory limit in the server is derived
+//! from the result, `MemoryShares`.
+//!
+//! The program and an idle node have a fixed cost. From the remainder come the node's buffers, the
+//! caches and the connections. What is left goes to idle read connections and, in equal halves, to
+//! the two pools for clients: one for requests and one for work. Under a limit on the address
+//! space, the thread stacks also limit the number of connections.
 
 use super::queue::PoolSize;
 use crate::os::MachineMemory;
 
 const MIB: u64 = 1 << 20;
 
-/// The heap and the stacks of an idle node, and `/status`.
+/// The heap and the stacks of an idle node, including the memory to answer `/status`.
 const IDLE_BYTES: u64 = 3 * MIB;
 
-/// What the budget must leave beside the program and an idle node, or ordinary requests fail.
+/// The minimum budget in addition to the program and an idle node. With less, ordinary requests
+/// fail.
 const FREE_BYTES_MIN: u64 = 12 * MIB;
 
 /// The node's buffers for Raft, entries and drafts at their usual sizes.
 const BUFFERS_BYTES: u64 = 96 * MIB;
 
-/// The most memory for the write-back cache, and the same again for checked pages.
+/// The limit for the write-back cache. The same limit applies to the cache of pages whose checksums
+/// have been verified.
 const CACHE_BYTES_MAX: u64 = 1024 * MIB;
 
 /// The part of the node's buffers that the cache always has. Pages beyond it go to a file.
 const CACHE_BYTES_IN_BUFFERS: usize = 32 << 20;
 
-/// The part of the clients' shares that the cache never borrows. It absorbs what no share counts,
-/// such as malloc's fragmentation, which is significant under the smallest budgets.
+/// The part of the clients' shares that the cache never borrows. It absorbs memory that no share
+/// accounts for, such as malloc's fragmentation, which is significant under the smallest budgets.
 const NEVER_LENT_BYTES: u64 = 8 * MIB;
 
 /// The stack and the buffers of a connection.
 const CONNECTION_BYTES: u64 = 28 << 10;
 
-/// The same with TLS, which buffers a record each way.
+/// The stack and the buffers of a TLS connection, which also buffers one record in each direction.
 const ENCRYPTED_CONNECTION_BYTES: u64 = 64 << 10;
 
 /// The address space of a connection's stack.
 const CONNECTION_ADDRESS_BYTES: u64 = MIB + CONNECTION_BYTES;
 
-/// The address space of the node's own stacks. An idle node has 42 MiB. Peers, backups and the
-/// archive add threads.
+/// The address space of the node's own thread stacks. An idle node uses 42 MiB, and peers, backups
+/// and the archive add threads.
 const OWN_ADDRESS_BYTES: u64 = 56 * MIB;
 
-/// Stacks for new connections while the threads of those that they displace are still closing.
+/// Extra stacks for new connections while the threads of evicted connections are still closing.
 const STACKS_SPARE: u64 = 4;
 
-/// Connections have a fixed share, so they get many only where memory is plentiful.
+/// The usual connection limit. Each connection has a fixed share, so the limit is higher only if
+/// memory is plentiful.
 const CONNECTIONS_USUAL: u64 = 320;
 
-/// Beyond `CONNECTIONS_USUAL`, there is a connection for this much of the budget.
+/// Above `CONNECTIONS_USUAL`, one connection is allowed for this many bytes of the budget.
 const BYTES_PER_CONNECTION: u64 = 384 << 10;
 
-/// Fewer connections would not serve a browser beside the monitoring.
+/// Fewer connections would not be enough for a browser in addition to monitoring.
 const CONNECTIONS_MIN: u64 = 32;
 
-/// More connections need `-http-max-conns`.
+/// The highest default limit. More connections require `-http-max-conns`.
 const CONNECTIONS_MAX: u64 = 1024;
 
-/// Connections from other nodes, where memory is plentiful. Most carry forwarded requests.
+/// The limit on connections from other nodes if memory is plentiful. Most of them carry forwarded
+/// requests.
 const NODE_CONNECTIONS_MAX: usize = 1024;
 
-/// With fewer, a small leader would refuse the clients of its followers long before its own.
+/// With a lower limit, a leader with a small budget would refuse its followers' clients long before
+/// its own.
 const NODE_CONNECTIONS_MIN: usize = 192;
 
-/// The copies of a value while it is written or read. Loading its dump takes twice as many, and a
-/// load gets about twice the memory.
+/// How many copies of a value exist while it is written or read. Loading its dump needs twice as
+/// many, but a load also gets about twice the memory.
 const VALUE_COPIES: u64 = 4;
 
-/// The buffers and the cache beside a value.
+/// The memory for buffers and the cache that is needed in addition to the copies of a value.
 const BESIDE_VALUE_BYTES: u64 = MIB;
 
-/// What a job may use without its pool, where memory is plentiful. It covers an ordinary read.
+/// What a job may use without reserving from its pool, if memory is plentiful. It covers an
+/// ordinary read.
 const JOB_BYTES_MAX: u64 = MIB;
 
-/// What the configuration asks of the budget.
+/// The parts of the configuration that affect the budget.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BudgetOptions {
     /// The value of `-memory-max`, if it is given.
     pub(crate) bytes: Option<u64>,
     /// Whether clients use TLS.
     pub(crate) is_encrypted: bool,
-    /// The buffers that CDC and the archive hold all the time.
+    /// The buffers that CDC and the archive hold permanently.
     pub(crate) standing_bytes: u64,
     /// The largest buffer that cannot be made smaller: a password hash or a part of an upload.
     pub(crate) block_bytes: u64,
@@ -86,27 +98,30 @@ pub(crate) struct BudgetOptions {
 pub(crate) struct MemoryShares {
     /// The whole budget.
     pub(crate) bytes: u64,
-    /// The least budget with which this program works.
+    /// The smallest budget with which this program works.
     pub(crate) bytes_min: u64,
-    /// The node's buffers. Clients cannot take them.
+    /// The node's own buffers, which clients cannot use.
     buffers: u64,
-    /// What the write-back cache has beyond its part of `buffers`. Checked pages have as much.
+    /// The write-back cache's memory in addition to its part of `buffers`. The cache of verified
+    /// pages gets the same amount.
     cache: u64,
     /// How many clients may be connected.
     pub(crate) connections: usize,
-    /// The stack and the buffers of each of them.
+    /// The stack and the buffers of each client connection.
     pub(super) connection_bytes: u64,
     /// The part of the shares of connections and pools that the cache may borrow if it is unused.
     pub(super) lendable: u64,
-    /// How many stacks of connections fit into the address space, also those from other nodes.
+    /// How many stacks of connection threads fit into the address space, including those for
+    /// connections from other nodes.
     pub(crate) stacks: usize,
-    /// The caches of the read connections that are not in use.
+    /// The page caches of idle SQLite read connections.
     pub(crate) idle_readers: u64,
-    /// What each connection has for its job. With hundreds of clients, the pool's lock is slow.
+    /// What each connection's job may use without reserving from the pool, whose lock is slow with
+    /// hundreds of clients.
     pub(super) job_bytes: u64,
-    /// Bodies and the statements parsed from them.
+    /// The pool for request bodies and the statements parsed from them.
     pub(crate) requests: PoolSize,
-    /// SQLite's heap, results, backups and password hashes.
+    /// The pool for SQLite's heap, results, backups and password hashes.
     pub(crate) work: PoolSize,
     /// The largest password hash or part of an upload that the budget allows. Such a buffer takes
     /// all of `work.largest`, so only one can exist at a time.
@@ -130,8 +145,8 @@ impl MemoryShares {
         block_bytes_max: u64::MAX,
     };
 
-    /// Divides the given budget, or else three quarters of the machine's memory. The last quarter
-    /// is for the kernel's sockets and file cache, and for other programs.
+    /// Divides the configured budget, which defaults to three quarters of the machine's memory. The
+    /// last quarter is for the kernel's sockets and file cache, and for other programs.
     pub(crate) fn of(machine: &MachineMemory, needs: BudgetOptions) -> Self {
         let mut aside = 0;
         loop {
@@ -143,8 +158,8 @@ impl MemoryShares {
         }
     }
 
-    /// The largest budget that the machine can keep. Under a limit on the address space, the
-    /// stacks of the connections get a third of what the node's own leave.
+    /// The largest budget that the machine can support. Under a limit on the address space, the
+    /// connections' stacks get a third of the space that the node's own stacks leave.
     pub(crate) fn bytes_max(machine: &MachineMemory) -> u64 {
         let Some(limit) = machine.address_bytes else { return machine.bytes };
         let space = limit.saturating_sub(OWN_ADDRESS_BYTES);
@@ -152,7 +167,8 @@ impl MemoryShares {
         space.saturating_sub(count * CONNECTION_ADDRESS_BYTES).min(machine.bytes)
     }
 
-    /// Divides the budget after setting bytes `aside` for a block that the pool cannot hold.
+    /// Divides the budget after setting `reserved` bytes aside for a block (see `block_bytes`) that
+    /// the work pool is too small for.
     fn beside(aside: u64, machine: &MachineMemory, needs: BudgetOptions) -> Self {
         let fixed = machine.program_bytes + IDLE_BYTES + needs.standing_bytes + aside;
         let bytes_min = (fixed + FREE_BYTES_MIN).next_multiple_of(MIB);
@@ -173,7 +189,8 @@ impl MemoryShares {
         let rest = free - buffers - 2 * cache - connections * (each + job_bytes);
         let half = (rest - rest / 16) / 2;
         let unused = (connections * each + 2 * half).saturating_sub(NEVER_LENT_BYTES);
-        // Malloc keeps the addresses of memory that clients have freed, so they cannot be lent.
+        // Malloc keeps the address space of memory that clients have freed, so nothing can be lent
+        // if the address space is limited.
         let lendable = if machine.address_bytes.is_some() { 0 } else { unused };
         Self {
             bytes,
@@ -197,6 +214,7 @@ impl MemoryShares {
         self.buffers < BUFFERS_BYTES
     }
 
+    /// Scales a buffer's `usual` size down in proportion to the node's share for buffers.
     pub(super) fn scaled(&self, usual: usize) -> usize {
         if !self.is_small() {
             return usual;
@@ -204,7 +222,8 @@ impl MemoryShares {
         usize::try_from(usual as u64 * self.buffers / BUFFERS_BYTES).unwrap_or(usual).max(1)
     }
 
-    /// How many connections other nodes may have. They are among the node's buffers.
+    /// How many connections other nodes may open. Their memory counts as part of the node's
+    /// buffers.
     pub(crate) fn node_connections(&self) -> usize {
         self.scaled(NODE_CONNECTIONS_MAX).max(NODE_CONNECTIONS_MIN)
     }
@@ -214,27 +233,29 @@ impl MemoryShares {
         self.scaled(CACHE_BYTES_IN_BUFFERS) + usize::try_from(self.cache).unwrap_or(0)
     }
 
-    /// The memory for checked pages of the main file.
+    /// The memory for caching verified pages of the main database file.
     pub(crate) fn resident_bytes(&self) -> usize {
         usize::try_from(self.cache).unwrap_or(0)
     }
 
-    /// What a load takes from the pool for requests, to use it for its work.
+    /// How much a load reserves from the pool for requests, to use as additional work memory.
     pub(crate) const fn borrowed_by_load(&self) -> u64 {
         if self.is_small() { self.requests.largest } else { 0 }
     }
 
-    /// The largest schema. Every read holds it beside its values, and malloc adds half to it.
+    /// The size limit for the schema. Every read holds the schema in addition to its values, and
+    /// malloc's overhead adds half as much again.
     pub(crate) const fn schema_bytes_max(&self) -> u64 {
         self.work.largest / 3
     }
 
-    /// The largest schema that a read can hold at all. A backup of a working node is within it.
+    /// The largest schema that a read can hold at all. The schema in a backup of a working node is
+    /// within this limit.
     pub(crate) const fn loaded_schema_bytes_max(&self) -> u64 {
         self.work.largest / 5 * 3
     }
 
-    /// The largest value or row that may be written. It can be read and dumped again.
+    /// The largest value or row that may be written, chosen so that it can also be read and dumped.
     pub(crate) const fn value_bytes_max(&self) -> u64 {
         self.work.largest.saturating_sub(BESIDE_VALUE_BYTES) / VALUE_COPIES
     }

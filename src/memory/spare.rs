@@ -1,14 +1,15 @@
 //! Lends the memory that clients are not using to the write-back cache.
 //!
-//! Most of a small budget is set aside for large requests and for hundreds of connections, and
-//! usually lies unused while the cache writes pages to a temporary file. So the pools and the
-//! connection threads report what they use as *claims*, and one borrower may have the rest.
+//! Most of a small budget is set aside for large requests and for hundreds of connections. That
+//! memory would usually lie unused while the cache spills pages to a temporary file. The pools and
+//! the connection threads therefore report what they use as *claims*, and a single borrower may
+//! take the rest as a *loan*.
 //!
 //! A client never loses memory to the loan. If a claim does not fit, the claiming thread makes the
-//! borrower give everything back before it continues.
+//! borrower return everything before it continues.
 //!
-//! Malloc may keep freed memory, so the loan leaves space for the highest sum of claims since malloc
-//! last returned memory to the system.
+//! Malloc may keep freed memory, so the loan leaves space for the highest sum of claims since
+//! malloc last returned memory to the system.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -26,14 +27,14 @@ pub(crate) trait Borrower: Send + Sync {
     fn give_back(&self) -> io::Result<()>;
 }
 
-/// The clients' part of the budget, and who is using it.
+/// The clients' part of the budget, with the amounts that are claimed and lent.
 pub(crate) struct SpareMemory {
     size: u64,
     claimed: AtomicU64,
     /// The highest value of `claimed` since the loan began.
     peak: AtomicU64,
     lent: AtomicU64,
-    /// It stays locked while the borrower gives its memory back, so that other claims wait too.
+    /// The lock is held while the borrower returns its memory, so that other claims wait too.
     borrower: Mutex<Option<Weak<dyn Borrower>>>,
 }
 
@@ -52,14 +53,15 @@ impl SpareMemory {
         Arc::new(Self { size, claimed, peak, lent, borrower })
     }
 
-    /// Records that clients use more memory, and ends the loan if they need it. The claim counts
-    /// even if that fails.
+    /// Records that clients use `bytes` more memory, and ends the loan if they need the lent
+    /// memory. The claim is recorded even if the borrower fails to return it.
     pub(crate) fn claim(&self, bytes: u64) -> io::Result<()> {
         let claimed = self.claimed.fetch_add(bytes, SeqCst) + bytes;
         if claimed > self.peak.load(SeqCst) {
             self.peak.fetch_max(claimed, SeqCst);
         }
-        // `Loan::grow` adds first and looks afterwards too, so one of the two notices the other.
+        // `Loan::grow` also adds first and checks afterwards, so in a race at least one of the two
+        // sees the other's change.
         let lent = self.lent.load(SeqCst);
         if lent == 0 || claimed + lent <= self.size {
             return Ok(());
@@ -82,8 +84,9 @@ impl SpareMemory {
         self.lent.load(SeqCst)
     }
 
-    /// Creates a borrower with an empty loan, if `bytes_min` are spare. There is no new borrower
-    /// while the last one exists, even if that one has given its memory back.
+    /// Calls `create` with an empty loan to create the borrower. Returns `None` if fewer than
+    /// `bytes_min` are spare, or if the previous borrower still exists, even if it has returned its
+    /// memory.
     pub(crate) fn lend<B: Borrower + 'static>(
         self: &Arc<Self>,
         bytes_min: u64,

@@ -1,45 +1,52 @@
-//! The processes between this one and its terminal, cron job or service, as `/proc` shows them.
+//! Reads from `/proc` the chain of processes between this process and its terminal, cron job or
+//! service.
+//!
+//! The client uses this chain to identify the caller of a write, for example to distinguish a
+//! shell's foreground commands from its background jobs. The kernel does not record whether a
+//! process was started with `&`, so that is inferred from process groups and ignored signals.
 
 use std::fs;
 
-/// These may give their command a session of its own, although it belongs to the caller's.
+/// Programs that may run their command in a new session, although it belongs to the caller's.
 const USER_SWITCHES: [&str; 4] = ["sudo", "sudo-rs", "su", "runuser"];
 
-/// Ends the walk even if reused process ids form a circle.
+/// Ends the walk up the process tree even if reused process ids form a cycle.
 const ANCESTORS_MAX: usize = 256;
 
-/// A shell without job control starts a command with `&` so that it ignores these (POSIX, "Signals
-/// and Error Handling").
+/// The mask of SIGINT and SIGQUIT. A shell without job control makes a command started with `&`
+/// ignore both (POSIX, "Signals and Error Handling").
 const KEYBOARD_SIGNALS: u64 = (1 << (libc::SIGINT - 1)) | (1 << (libc::SIGQUIT - 1));
 
-/// A shell with job control ignores this one.
+/// The mask of SIGTSTP, which a shell with job control ignores.
 pub(super) const STOP_SIGNAL: u64 = 1 << (libc::SIGTSTP - 1);
 
+/// A process as described by `/proc/PID/stat`.
 #[derive(Clone)]
 pub(crate) struct SessionProcess {
     pub(crate) id: u64,
-    /// Clock ticks between the boot and its start.
+    /// The start time, in clock ticks since boot.
     pub(crate) started: u64,
-    /// Whether it looks as if its parent had started it with `&`.
+    /// Whether the parent appears to have started this process with `&`.
     pub(crate) is_background: bool,
-    /// Neither suspended nor ended.
+    /// Whether the process is neither stopped nor a zombie.
     is_running: bool,
     pub(super) name: String,
     parent: u64,
     pub(super) group: u64,
     session: u64,
-    /// The group that has its terminal, if there is a terminal.
+    /// The foreground process group of its terminal, if it has a terminal.
     foreground: Option<u64>,
     ignored_signals: u64,
 }
 
 impl SessionProcess {
+    /// Reads the status of `process`, which is a process id or `self`.
     pub(super) fn read(process: &str) -> Option<Self> {
         let status = fs::read(format!("/proc/{process}/stat")).ok()?;
         let status = String::from_utf8_lossy(&status);
         let (id, rest) = status.split_once(" (")?;
         let (name, rest) = rest.rsplit_once(") ")?;
-        // The fields have the numbers of proc_pid_stat(5).
+        // Fields are numbered as in proc_pid_stat(5).
         let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<u64>().ok();
         Some(Self {
             id: id.parse().ok()?,
@@ -60,7 +67,8 @@ impl SessionProcess {
     }
 }
 
-/// This process and its ancestors in its session, the oldest first. Empty without `/proc`.
+/// Returns this process and its ancestors in the same session, oldest first. The result is empty if
+/// `/proc` is not available.
 pub(crate) fn in_session() -> Vec<SessionProcess> {
     let mut all = Vec::from_iter(SessionProcess::read("self"));
     while let Some(child) = all.first()
@@ -69,14 +77,15 @@ pub(crate) fn in_session() -> Vec<SessionProcess> {
         && (parent.session == child.session || USER_SWITCHES.contains(&parent.name.as_str()))
     {
         let is_job = parent.ignores(STOP_SIGNAL) && child.group != parent.group;
-        // A shell that was started from another passes the terminal on to its own command.
+        // A nested shell passes the terminal on to its own command, so check the descendants too.
         let lacks_terminal =
             child.foreground.is_some_and(|group| all.iter().all(|it| it.group != group));
         all[0].is_background = is_job && lacks_terminal
             || child.ignores(KEYBOARD_SIGNALS) && !parent.ignores(KEYBOARD_SIGNALS);
         all.insert(0, parent);
     }
-    // A wrapper has started it with `&`, and has ended.
+    // If the chain does not reach the session leader, a wrapper started its oldest process with `&`
+    // and has since exited.
     if let Some(orphan) = all.first_mut().filter(|it| it.id != it.session)
         && let Some(leader) = SessionProcess::read(&orphan.session.to_string())
     {
@@ -86,7 +95,8 @@ pub(crate) fn in_session() -> Vec<SessionProcess> {
     all
 }
 
-/// The other running children of those ancestors, each behind its own ancestors.
+/// Returns the other running children of the processes in `in_session`. Each is returned as a
+/// chain: its ancestors, oldest first, and then the child.
 pub(crate) fn running_jobs() -> Vec<Vec<SessionProcess>> {
     let own = in_session();
     let jobs = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
@@ -99,7 +109,8 @@ pub(crate) fn running_jobs() -> Vec<Vec<SessionProcess>> {
     jobs.collect()
 }
 
-/// Names the boot and the container, outside of which process ids and ticks mean nothing.
+/// Identifies the current boot and PID namespace. Process ids and start times are comparable only
+/// if this value is equal.
 pub(crate) fn id_space() -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();

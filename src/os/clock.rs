@@ -1,4 +1,5 @@
-//! Clocks and pauses. A simulation replaces the clocks with its own.
+//! The wall clock, the monotonic clock, thread CPU times and retry backoff. In tests, a simulation
+//! can replace the wall clock and the monotonic clock.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -18,7 +19,8 @@ pub(crate) fn run_queue_time() -> Option<Duration> {
     line.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
-/// The wall clock: time since 1970. It may go back; only stamps and reports may use it.
+/// The wall clock, as the time since 1970. It can jump backwards, so use it only for timestamps and
+/// reports.
 pub fn wall_clock() -> Duration {
     #[cfg(test)]
     if let Some(time) = simulated::get(|machine| machine.wall_clock) {
@@ -34,7 +36,7 @@ pub(crate) fn unix_milliseconds() -> i64 {
     milliseconds(wall_clock())
 }
 
-/// A length of time in the unit of [`unix_milliseconds`].
+/// Converts a duration to the unit of [`unix_milliseconds`], saturating on overflow.
 pub(crate) fn milliseconds(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
@@ -62,7 +64,8 @@ pub fn patience(usual: Duration) -> Duration {
     usual
 }
 
-/// The pause that follows `earlier` pauses. It doubles from `first` up to `most`.
+/// Exponential backoff: returns the next pause after `retries` earlier pauses. The pause doubles
+/// from `first` up to `max`.
 pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration {
     first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
 }

@@ -1,4 +1,5 @@
-//! File locks, disk space, and the limits on files.
+//! File operations that the standard library does not offer: byte-range locks, preallocation, early
+//! write-back, free disk space, and the process's limits on files.
 
 use std::io;
 use std::ops::Range;
@@ -11,18 +12,20 @@ use super::fs::{self, File};
 #[cfg(test)]
 use super::simulated;
 
-/// Takes a shared lock on a part of a file, without waiting. A POSIX lock ends when the process
-/// closes any descriptor of the file. This one belongs to `file`.
+/// Takes a shared lock on a byte range of a file, without waiting. This is an open file description
+/// lock, which belongs to `file`. A POSIX lock would be released when the process closes any
+/// descriptor of the same file.
 pub(crate) fn lock_shared(file: &File, part: Range<i32>) -> io::Result<()> {
     lock_part(file, libc::F_OFD_SETLK, libc::F_RDLCK, part).map(drop)
 }
 
-/// Ends a [`lock_shared`], even if a child process has inherited the descriptor.
+/// Releases a [`lock_shared`], even if a child process has inherited the descriptor.
 pub(crate) fn unlock(file: &File, part: Range<i32>) -> io::Result<()> {
     lock_part(file, libc::F_OFD_SETLK, libc::F_UNLCK, part).map(drop)
 }
 
-/// Takes an exclusive POSIX lock on the first bytes, without waiting. It bars only other processes.
+/// Takes an exclusive POSIX lock on the first `bytes` bytes, without waiting. The lock excludes
+/// only other processes.
 pub(crate) fn lock_first(file: &File, bytes: u64) -> io::Result<()> {
     lock_part(file, libc::F_SETLK, libc::F_WRLCK, 0..bytes.try_into().unwrap_or(i32::MAX)).map(drop)
 }
@@ -33,10 +36,10 @@ pub(crate) fn is_locked(file: &File, byte: i32) -> bool {
     found.is_ok_and(|kind| kind != libc::F_UNLCK)
 }
 
-/// Returns the kind of lock that the kernel has answered with.
+/// Runs an `fcntl` lock command on a byte range, and returns the lock type that the kernel reports.
 #[expect(unsafe_code, reason = "rustix locks only whole files")]
 fn lock_part(file: &File, command: i32, kind: i32, part: Range<i32>) -> io::Result<i32> {
-    // SAFETY: the structure is plain numbers, and it outlives the call.
+    // SAFETY: the structure contains only integers, and it outlives the call.
     let (code, lock) = unsafe {
         let mut lock: libc::flock = std::mem::zeroed();
         lock.l_type = kind.try_into().expect("it is small");
@@ -46,7 +49,8 @@ fn lock_part(file: &File, command: i32, kind: i32, part: Range<i32>) -> io::Resu
     if code == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Gives a part of a file its disk space. Returns false if the file system cannot do that.
+/// Allocates disk space for a byte range of a file. Returns false if the file system does not
+/// support that.
 pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<bool> {
     let flags = rustix::fs::FallocateFlags::empty();
     match file.call(|file| rustix::fs::fallocate(file, flags, part.start, part.end - part.start)) {
@@ -56,8 +60,9 @@ pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<bool> {
     }
 }
 
-/// Sends a part of a file to the device and waits for that, if the system can. It is no sync. After
-/// an error the kernel may have dropped the pages, and a later sync does not say so again.
+/// Writes a byte range of a file to the device and waits for it, if the system supports that. This
+/// does not make the data durable. After an error the kernel may have dropped the pages, and a
+/// later sync does not report the error again.
 pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
@@ -87,7 +92,8 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
-/// The size of the file system that holds `path`, or would hold it. Unlimited if it is unknown.
+/// The size of the file system that holds `path`, or would hold it. Returns `u64::MAX` if the size
+/// is unknown.
 pub(crate) fn disk_bytes(path: &Path) -> u64 {
     let mut folders = path.ancestors().chain([Path::new(".")]);
     let status =
@@ -96,15 +102,17 @@ pub(crate) fn disk_bytes(path: &Path) -> u64 {
     bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
 
-/// The bytes that a job leaves free on the disk of `path`: the `usual` ones, or fewer on a small
-/// disk.
+/// Returns how many bytes a job should leave free on the disk of `path`: `usual`, or less on a
+/// small disk.
 pub(crate) fn margin(path: &Path, usual: u64) -> u64 {
-    /// A job may need several margins at once, and must still fit beside the node's own.
+    /// A job may need several margins at the same time, and must still fit in addition to the
+    /// node's own margin.
     const SHARE_OF_DISK: u64 = 16;
     usual.min(disk_bytes(path) / SHARE_OF_DISK)
 }
 
-/// Bytes to leave free. It looks at the disk only when it is used, because that disk may hang.
+/// A number of bytes to leave free. The disk's size is queried only when the value is needed,
+/// because that disk may hang.
 #[derive(Clone, Debug)]
 pub(crate) struct FreeMargin {
     usual: u64,
@@ -128,7 +136,7 @@ pub fn is_no_room(error: &io::Error) -> bool {
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
-/// How to choose another disk for the work of a node, and for that of the client.
+/// Advice on moving a node's work to another disk. `SET_TMPDIR` is the equivalent for the client.
 pub(crate) const MOVE_DATA: &str = "move the node's data directory to a larger disk";
 pub(crate) const SET_TMPDIR: &str = "set TMPDIR to a folder with room";
 
@@ -146,7 +154,7 @@ pub fn raise_files_max() -> usize {
     files_max.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX))
 }
 
-/// Total size of the files in a folder, recursively. Unreadable entries count as 0.
+/// Total size of the files in a directory, recursively. Unreadable entries count as 0.
 pub fn folder_bytes(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return 0 };
     let bytes = |entry: fs::DirEntry| match fs::symlink_metadata(entry.path()) {

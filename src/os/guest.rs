@@ -1,17 +1,20 @@
-//! Records that the node runs inside another program, whose signals and supervisor are not ours.
+//! Records whether a node is embedded in another program (as a *guest*). The process's signals and
+//! supervisor then belong to that program, so the node must be stopped through a callback instead
+//! of a signal.
 
 use std::sync::Mutex;
 
 use super::lock;
 
-/// Stops that node.
+/// The callback that stops the embedded node, if there is one.
 static STOP: Mutex<Option<Box<dyn Fn() + Send>>> = Mutex::new(None);
 
-/// Exists as long as such a node runs.
+/// A guard that exists for as long as an embedded node runs.
 pub(crate) struct Guest(());
 
 impl Guest {
-    /// Returns `None` if this process has such a node already.
+    /// Registers an embedded node and its `stop` callback. Returns `None` if this process already
+    /// has an embedded node.
     pub(crate) fn enter(stop: impl Fn() + Send + 'static) -> Option<Self> {
         let mut known = lock(&STOP);
         known.is_none().then(|| {
@@ -24,7 +27,7 @@ impl Guest {
         lock(&STOP).is_some()
     }
 
-    /// Returns whether there is such a node.
+    /// Requests the embedded node to stop. Returns false if there is none.
     pub(super) fn ask_to_stop() -> bool {
         lock(&STOP).as_ref().map(|stop| stop()).is_some()
     }

@@ -1,4 +1,8 @@
-//! Finds how much memory the process may have, and how much its program takes.
+//! Determines how much memory the process may use, and how much of it the program's code takes. The
+//! memory budget (`memory::shares`) is derived from these values.
+//!
+//! The limit is the smallest of physical memory, the cgroup limits, the resource limits and the
+//! address space. The program's size is computed from the file mappings in `/proc/self/maps`.
 
 use std::fs;
 use std::path::Path;
@@ -7,18 +11,18 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::util::build;
 
-/// The memory that a process can address. On 32 bits the kernel takes up to half of the 4 GiB, and
-/// the stacks of the connections take much of the rest, however much memory the machine has.
+/// The memory that a process can address. On a 32-bit system the kernel takes up to half of the 4
+/// GiB, and the connections' stacks take much of the rest, however much memory the machine has.
 const ADDRESSABLE_BYTES: u64 = if usize::BITS < 64 { 1 << 30 } else { u64::MAX };
 
 /// The size of a release build, for a system without `/proc`.
 const PROGRAM_BYTES: u64 = 16 << 20;
 
-/// The share of the program file that a node never reads, and that therefore costs no memory.
+/// The percentage of the program file that a node never reads, and that therefore costs no memory.
 ///
-/// The client's code is 18 % of the file. The tables for unwinding after a panic are at least 3 %,
-/// but a development build needs that much for its larger stack frames. A trained program keeps
-/// rarely used code apart, so that much less of it becomes resident.
+/// The client's code is 18 % of the file. The tables for unwinding after a panic are at least
+/// another 3 %, but a development build needs that much for its larger stack frames. A
+/// profile-guided build keeps rarely used code apart, so that much less of it becomes resident.
 ///
 /// The limits on bodies and values follow from the rest of the budget. Before a release, check that
 /// the growth of the program has not made them smaller.
@@ -28,20 +32,21 @@ const UNREAD_PERCENT: u64 = match (build::IS_TRAINED, build::IS_RELEASE) {
     (false, false) => 18,
 };
 
-/// What the system allows this process.
+/// The memory limits that apply to this process, and the size of its program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MachineMemory {
-    /// The least of the machine's memory and of the limits by cgroups(7) and `ulimit`.
+    /// The smallest of the machine's memory and the limits set by cgroups(7) and `ulimit`.
     pub(crate) bytes: u64,
-    /// The limit of `ulimit -v` or `-d`, less the unread code. A thread's whole stack counts for
-    /// it, used or not.
+    /// The limit set by `ulimit -v` or `-d`, minus the code that is never read. A thread's whole
+    /// stack counts towards this limit, whether it is used or not.
     pub(crate) address_bytes: Option<u64>,
-    /// The mapped files, except what a node never reads. They count as resident once they are read.
+    /// The size of the mapped files, except for the parts that a node never reads. Mapped pages
+    /// count as resident once they have been read.
     pub(crate) program_bytes: u64,
 }
 
 impl MachineMemory {
-    /// Asks the system.
+    /// Reads the values from the operating system.
     pub(crate) fn read() -> Self {
         let info = rustix::system::sysinfo();
         let physical = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));

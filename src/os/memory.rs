@@ -1,4 +1,6 @@
-//! Tunes malloc, and gives unused memory back to the system.
+//! Tunes glibc's malloc and returns unused memory to the system, so that the resident size stays
+//! close to the memory that is really in use. With other C libraries, the malloc settings have no
+//! effect.
 
 use std::mem::MaybeUninit;
 use std::ptr;
@@ -8,14 +10,15 @@ use super::machine::MachineMemory;
 /// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
-/// Larger than the buffers of backups and ordinary requests, so malloc reuses those.
+/// The size up to which malloc keeps freed blocks for reuse. It covers the buffers of backups and
+/// ordinary requests.
 const REUSED_BYTES: i32 = 1 << 20;
 
 /// The stack below the caller's frame that [`release_unused_stack`] leaves for the calls that it
 /// makes.
 const STACK_BYTES_KEPT: usize = 8 << 10;
 
-/// The process's memory limit: the least of physical memory, cgroups(7) limits, `ulimit` and the
+/// The process's memory limit: the smallest of physical memory, cgroups(7) limits, `ulimit` and the
 /// address space.
 pub fn memory_bytes() -> u64 {
     MachineMemory::read().bytes
@@ -34,34 +37,35 @@ pub(crate) fn share_memory_of(bytes: u64, machine: &MachineMemory) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if bytes < MEMORY_FOR_POOLS || machine.address_bytes.is_some() {
         #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
-        // SAFETY: takes two numbers; no other thread allocates yet.
+        // SAFETY: the call takes only two integers, and no other thread allocates yet.
         unsafe {
             libc::mallopt(libc::M_ARENA_MAX, 1);
         }
     }
 }
 
-/// Limits the free memory that malloc keeps at the end of each arena, where [`return_memory`] does
-/// not reach it. By default the limit grows with the largest block ever freed, up to 64 MiB.
+/// Limits the free memory that malloc keeps at the end of each arena, which [`return_memory`]
+/// cannot release. By default that limit grows with the largest block ever freed, up to 64 MiB.
 pub fn keep_little_free_memory() {
     reuse_blocks_up_to(REUSED_BYTES);
 }
 
-/// Makes malloc give larger blocks back to the system as soon as they are freed.
+/// Makes malloc return blocks larger than `bytes` to the system as soon as they are freed.
 pub(crate) fn reuse_blocks_up_to(bytes: i32) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (option, bytes) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, REUSED_BYTES)]
     {
         #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
-        // SAFETY: takes two numbers; no other thread allocates yet.
+        // SAFETY: the call takes only two integers, and no other thread allocates yet.
         unsafe {
             libc::mallopt(option, bytes);
         }
     }
 }
 
-/// Gives back the part of this thread's stack that only deeper calls have used. Threads of
-/// connections live long, and one deeply nested statement would stay resident in each.
+/// Releases the part of this thread's stack that only deeper calls have used. Connection threads
+/// are long-lived, so the stack used for one deeply nested statement would otherwise stay resident
+/// in each of them.
 pub(crate) fn release_unused_stack() {
     let (mut attributes, mut bottom, mut bytes) = (MaybeUninit::uninit(), ptr::null_mut(), 0);
     let page = rustix::param::page_size();

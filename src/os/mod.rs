@@ -1,7 +1,8 @@
-//! Operating system services: named threads, locks, clocks, memory and disk space.
+//! Operating system services: named threads, locks, clocks, processes, memory, files and disk
+//! space.
 //!
-//! Platform differences and clock access are kept here, so that they are easy to find. This module
-//! knows nothing about nodes or requests.
+//! Platform differences and all clock access are kept here, so that they are easy to find and a
+//! simulation can replace them. This is a bottom layer, which does not depend on nodes or requests.
 
 pub(crate) mod ancestors;
 mod clock;

@@ -1,19 +1,20 @@
-//! Answers questions about disks from the kernel's mount table, without touching the disks.
+//! Inspects the kernel's mount table without accessing the disks, for example to detect that a
+//! backup directory's disk is not mounted.
 //!
-//! Under systemd the server has a mount namespace of its own. Mounts and unmounts of the host
-//! propagate into it, but it also has bind mounts of a directory onto itself, one for each path
-//! with its own permissions. Such a *self-bind* is no disk, and it keeps the disk below it mounted
-//! in that namespace after the host has unmounted it.
+//! Under systemd the server has its own mount namespace. The host's mounts and unmounts propagate
+//! into it, but the namespace also has bind mounts of a directory onto itself, one for each path
+//! with its own permissions. Such a *self-bind* must not be mistaken for a mounted disk. It also
+//! keeps the underlying disk mounted in the namespace after the host has unmounted it.
 
 use std::path::{Component, Path, PathBuf};
 
 use super::fs;
 
 /// File systems in which a lookup can block: an automount point waits for its disk, and the others
-/// for a server. FUSE file systems have types such as `fuse.sshfs`.
+/// wait for a server. FUSE file systems have types such as `fuse.sshfs`.
 const MAY_BLOCK: [&str; 8] = ["autofs", "nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "fuse"];
 
-/// The kernel follows no more symbolic links in one path (`path_resolution(7)`).
+/// The most symbolic links that the kernel follows in one path (`path_resolution(7)`).
 const LINKS_MAX: usize = 40;
 
 /// One line of `mountinfo`, see proc(5).
@@ -24,7 +25,7 @@ struct Mount {
     /// The directory of the file system that is visible at `point`.
     root: PathBuf,
     point: PathBuf,
-    /// Whether it is the copy of a mount that another namespace still has.
+    /// Whether this is a slave mount: a copy of a mount that another namespace still has.
     has_master: bool,
     kind: String,
 }
@@ -45,7 +46,7 @@ impl Mount {
         })
     }
 
-    /// Whether this shows the same directory that `outer` has at this path anyway.
+    /// Whether this mount shows the same directory that `outer` already has at this path.
     fn is_self_bind_in(&self, outer: &Self) -> bool {
         let below = self.point.strip_prefix(&outer.point).ok();
         self.device == outer.device
@@ -68,7 +69,8 @@ impl MountTable {
         Self(text.lines().filter_map(Mount::parse).collect())
     }
 
-    /// The mounts on the way to `folder`, without those that another at the same point covers.
+    /// The mounts at `dir` and its ancestors, except those hidden by another mount at the same
+    /// point.
     fn around<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = &'a Mount> {
         let is_covered = |mount: &Mount| {
             let covers = |top: &Mount| top.parent == mount.id && top.id != mount.id;
@@ -77,16 +79,18 @@ impl MountTable {
         self.0.iter().filter(move |mount| folder.starts_with(&mount.point) && !is_covered(mount))
     }
 
-    /// The mount point of systemd's `PrivateTmp` that holds `folder`.
+    /// Returns the mount point of systemd's `PrivateTmp` if `dir` is inside it.
     pub(crate) fn private_tmp<'a>(&'a self, folder: &'a Path) -> Option<&'a Path> {
         let mount = self.around(folder).max_by_key(|mount| &mount.point)?;
         mount.root.to_string_lossy().contains("/systemd-private-").then_some(&mount.point)
     }
 
-    /// The self-bind that keeps `folder` on a disk that the host has unmounted.
+    /// Returns the mount point of a self-bind that keeps `dir` on a disk that the host has
+    /// unmounted.
     ///
-    /// The unmount leaves our copy of the mount without a master. A mount that was never shared
-    /// has none either, so this also requires a self-bind on the disk and a master above it.
+    /// The host's unmount leaves our copy of the mount without a master. A mount that was never
+    /// shared has no master either, so this check also requires a self-bind on the disk and an
+    /// enclosing mount that has a master.
     pub(crate) fn pin(&self, folder: &Path) -> Option<&Path> {
         let follows_host = |disk: &Mount| {
             self.0.iter().any(|outer| outer.has_master && disk.point.starts_with(&outer.point))
@@ -98,13 +102,13 @@ impl MountTable {
         })
     }
 
-    /// Whether `fstab` has a mount point above `folder` that is deeper than all mounted disks.
+    /// Whether `fstab` lists a mount point at or above `dir` that is deeper than all mounted disks.
     fn lacks_disk(&self, folder: &Path, fstab: &str) -> bool {
         let is_self_bind = |mount: &Mount| self.0.iter().any(|outer| mount.is_self_bind_in(outer));
         fstab.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
             let mut fields = line.split_whitespace();
             let point = unescape(fields.nth(1).unwrap_or_default());
-            // These entries can ask for a self-bind.
+            // With these options, the entry itself may describe a self-bind.
             let options = fields.nth(1).unwrap_or_default();
             let may_bind = options.contains("bind") || options.contains("subvol");
             let serves = |mount: &Mount| {
@@ -140,15 +144,16 @@ impl MountTable {
     }
 }
 
-/// Both tables write these characters in octal.
+/// Decodes the octal escapes that `mountinfo` and `fstab` use for white space and backslashes.
 fn unescape(field: &str) -> PathBuf {
     let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     escapes.iter().fold(field.to_owned(), |text, (code, plain)| text.replace(code, plain)).into()
 }
 
-/// Whether `folder`, which need not exist, is below a mount point of `/etc/fstab` without its disk.
+/// Whether `dir`, which need not exist, is below a mount point in `/etc/fstab` whose disk is not
+/// mounted.
 pub(crate) fn is_unmounted(folder: &Path) -> bool {
-    // The kernel lists mount points without links.
+    // The kernel lists mount points with symbolic links resolved.
     let folder = std::path::absolute(folder).unwrap_or_default();
     let real = folder.ancestors().find_map(|above| {
         Some(fs::canonicalize(above).ok()?.join(folder.strip_prefix(above).ok()?))
@@ -164,7 +169,7 @@ pub(crate) fn is_unmounted(folder: &Path) -> bool {
 mod tests {
     use super::*;
 
-    /// A service's table with these mounts below the root, whose id is 1.
+    /// Builds a service's mount table with these mounts below the root, whose id is 1.
     fn table(lines: &[&str]) -> MountTable {
         MountTable::parse(&format!("1 0 8:1 / / rw master:1 - ext4 a rw\n{}", lines.join("\n")))
     }
@@ -185,7 +190,7 @@ mod tests {
         assert!(bare.lacks_disk(folder, fstab));
         assert!(!bare.lacks_disk(folder, "/mnt/usb /mnt/usb none bind"));
         assert!(!bare.lacks_disk(folder, "a /mnt/usb btrfs subvol=mnt/usb"));
-        // The kernel puts a disk that comes later below the self-bind.
+        // The kernel puts a disk that is mounted later underneath the self-bind.
         let disk = "3 1 8:17 / /mnt/usb rw master:2 - ext4 b rw";
         let hidden = table(&[disk, "2 3 8:1 /mnt/usb /mnt/usb rw master:1 - ext4 a rw"]);
         assert!(hidden.lacks_disk(folder, fstab));

@@ -1,4 +1,5 @@
-//! This machine's IP addresses and routes. Nothing here sends a packet.
+//! Lists this host's IP addresses and looks up its routes, to find an address at which other hosts
+//! can reach it. Nothing here sends a packet.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
@@ -8,7 +9,8 @@ use if_addrs::IfAddr;
 /// The flags `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_TENTATIVE` of an IPv6 address.
 const NOT_STABLE: u32 = 0x01 | 0x08 | 0x40;
 
-/// Addresses that no host has (RFC 5737, RFC 3849), so the way to them is the default route.
+/// Addresses that are reserved for documentation (RFC 5737, RFC 3849). No host has them, so they
+/// are reached through the default route.
 const UNASSIGNED: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
@@ -24,7 +26,8 @@ pub(crate) struct LocalAddress {
 }
 
 impl LocalAddress {
-    /// Lists those of the interfaces that have a carrier, IPv4 first, in the order of interfaces.
+    /// Lists the stable, non-loopback addresses of the interfaces that are up: IPv4 first, and then
+    /// in the order of their interfaces.
     pub(crate) fn all() -> Vec<Self> {
         let unstable = unstable_addresses();
         let found = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
@@ -54,8 +57,9 @@ impl LocalAddress {
         equal_bits >= self.prefix_bits
     }
 
-    /// Whether packets from `source` show that this address works. IPv6 connections begin at a
-    /// temporary address of the same subnet (RFC 8981).
+    /// Whether packets sent from `source` show that this address works. For IPv6 the subnet is
+    /// compared, because connections originate from a temporary address in the same subnet (RFC
+    /// 8981).
     pub(crate) fn stands_for(&self, source: IpAddr) -> bool {
         self.ip == source || (source.is_ipv6() && self.shares_subnet(source))
     }
@@ -71,7 +75,8 @@ pub(crate) fn source_towards(target: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The address on the way to the first of `targets` that has a route, or else on a default route.
+/// Returns the one of `addresses` that is used to reach the first of `targets` with a route, or
+/// else the one that a default route uses.
 pub(crate) fn routed(own: &[LocalAddress], targets: &[IpAddr]) -> Option<IpAddr> {
     let mut sources = targets.iter().chain(&UNASSIGNED).filter_map(|to| source_towards(*to));
     sources.find_map(|source| Some(own.iter().find(|it| it.stands_for(source))?.ip))

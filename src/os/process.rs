@@ -1,4 +1,5 @@
-//! Ends or replaces this process, and handles its user and its signals.
+//! Control of this process: exiting after a fatal error, requesting a shutdown, replacing the
+//! program, dropping root privileges and querying signals.
 
 use std::ffi::{CString, OsString};
 use std::io;
@@ -34,7 +35,7 @@ pub fn die_of_disk(why: &str) -> ! {
     ))
 }
 
-/// Like `die_of_disk`, for a `why` that has its own advice.
+/// Like `die_of_disk`, for a `reason` that already includes advice for the operator.
 pub(super) fn die_of_directory(why: &str) -> ! {
     #[cfg(test)]
     assert!(!simulated::is_set(), "{why}");
@@ -44,7 +45,8 @@ pub(super) fn die_of_directory(why: &str) -> ! {
     std::process::exit(DIED_OF_DISK)
 }
 
-/// Starts a graceful shutdown by raising SIGTERM, unless the signals are another program's.
+/// Starts a graceful shutdown by raising SIGTERM. If the node is embedded in another program, which
+/// owns the signals, calls the node's stop callback instead.
 pub fn ask_to_stop() {
     if super::Guest::ask_to_stop() {
         return;
@@ -54,8 +56,9 @@ pub fn ask_to_stop() {
     }
 }
 
-/// Replaces this process by `program`, and returns only if that fails. `Command::exec` would first
-/// make SIGPIPE fatal again, while other threads may still write to closed TLS connections.
+/// Replaces this process with `program`, and returns only if that fails. `Command::exec` is not
+/// used because it would first make SIGPIPE fatal again, while other threads may still write to
+/// closed TLS connections.
 pub(crate) fn exec(program: &Path, arguments: impl Iterator<Item = OsString>) -> io::Error {
     let words = [program.into()].into_iter().chain(arguments);
     let words = words.map(|word| CString::new(word.into_encoded_bytes()));
@@ -73,7 +76,8 @@ pub(crate) fn exec(program: &Path, arguments: impl Iterator<Item = OsString>) ->
     io::Error::last_os_error()
 }
 
-/// Gives up the rights of root for good, and goes on as this user, with this group and its others.
+/// Permanently drops root privileges and continues as `user`, with `group` and the user's
+/// supplementary groups.
 pub(crate) fn become_user(user: u32, group: u32) -> io::Result<()> {
     let groups = supplementary_groups(user).unwrap_or_default();
     #[expect(unsafe_code, reason = "only libc changes the user of all threads (setuid(2))")]
@@ -86,7 +90,8 @@ pub(crate) fn become_user(user: u32, group: u32) -> io::Result<()> {
     if has_failed { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Reads the files, because a static program cannot load the modules that `initgroups` needs.
+/// Reads a user's groups from `/etc/passwd` and `/etc/group`, because a statically linked program
+/// cannot load the modules that `initgroups` needs.
 fn supplementary_groups(user: u32) -> Option<Vec<u32>> {
     let id = |line: &str| line.split(':').nth(2)?.parse::<u32>().ok();
     let users = std::fs::read_to_string("/etc/passwd").ok()?;
@@ -101,7 +106,7 @@ fn supplementary_groups(user: u32) -> Option<Vec<u32>> {
 pub fn is_ignored(signal: i32) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::uninit();
     #[expect(unsafe_code, reason = "the only way to ask without changing it (sigaction(2))")]
-    // SAFETY: no new action is given, and the old one is written whole where 0 is returned.
+    // SAFETY: no new action is passed, and the old action is fully written if the call returns 0.
     unsafe {
         libc::sigaction(signal, ptr::null(), action.as_mut_ptr()) == 0
             && action.assume_init().sa_sigaction == libc::SIG_IGN

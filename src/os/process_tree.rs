@@ -1,4 +1,5 @@
-//! A process and its descendants: passing a socket on, and ending all of them.
+//! Helpers for supervising a command and its descendants: receiving an inherited descriptor,
+//! adopting orphans, and terminating the whole process tree.
 
 use std::collections::BTreeSet;
 use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
@@ -16,19 +17,21 @@ use rustix::time::{ClockId, clock_gettime};
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(10);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// The time since the boot. Unlike `Instant`, it goes on while the machine is suspended.
+/// The time since boot. Unlike `Instant`, it keeps advancing while the machine is suspended.
 pub(crate) fn uptime() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
-/// Takes a descriptor that the parent has left open for this process alone.
+/// Takes ownership of a descriptor that the parent has left open for this process, and prevents
+/// child processes from inheriting it.
 #[expect(unsafe_code, reason = "only a number names an inherited descriptor")]
 pub(crate) fn inherited(number: RawFd) -> io::Result<OwnedFd> {
     if number <= 2 {
         return Err(Errno::BADF.into());
     }
     fs::symlink_metadata(format!("/proc/self/fd/{number}"))?;
-    // SAFETY: it is open, and the caller has opened nothing yet.
+    // SAFETY: the descriptor is open, and nothing else owns it, because the caller has not opened
+    // any file yet.
     let owned = unsafe { OwnedFd::from_raw_fd(number) };
     fcntl_setfd(&owned, FdFlags::CLOEXEC)?;
     Ok(owned)
@@ -38,16 +41,17 @@ pub(crate) fn inherited(number: RawFd) -> io::Result<OwnedFd> {
 #[expect(unsafe_code, reason = "only the child itself can ask for that")]
 pub(crate) fn die_with_parent(command: &mut Command) {
     let ask = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
-    // SAFETY: it makes one system call, and allocates nothing.
+    // SAFETY: the closure makes one system call and does not allocate.
     unsafe { command.pre_exec(ask) };
 }
 
-/// Makes orphans among this process's descendants its children, so that none can get away.
+/// Makes this process the parent of any orphans among its descendants, so that none can escape
+/// termination.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Sends SIGTERM to each child, and SIGKILL from the [`uptime`] `kill_at` on. Returns when no
+/// Sends SIGTERM to each child, and SIGKILL once [`uptime`] reaches `kill_at`. Returns when no
 /// descendant is left.
 pub(crate) fn end_descendants(kill_at: Duration) {
     let mut asked = BTreeSet::new();
@@ -59,7 +63,7 @@ pub(crate) fn end_descendants(kill_at: Duration) {
             Ok(None) => {}
         }
         for child in children() {
-            // A child may have ended meanwhile.
+            // Errors are ignored, because the child may have exited in the meantime.
             if uptime() >= kill_at {
                 process::kill_process(child, Signal::KILL).ok();
             } else if asked.insert(child.as_raw_pid()) {
@@ -77,7 +81,8 @@ fn children() -> impl Iterator<Item = Pid> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
         let process = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let status = fs::read(entry.path().join("stat")).ok()?;
-        // The name comes before, in brackets, and may hold anything.
+        // The parent's id follows the process name, which is in parentheses and may contain any
+        // character.
         let after_name = status.rsplit(|byte| *byte == b')').next()?;
         (after_name.split(|byte| *byte == b' ').nth(2)? == own.as_bytes()).then_some(process)
     })

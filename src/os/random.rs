@@ -1,4 +1,5 @@
-//! Random numbers and names from the kernel. A simulation replaces them with seeded ones.
+//! Random numbers and names from the kernel. In tests, a simulation replaces them with seeded
+//! values.
 
 #[cfg(test)]
 use super::simulated;
@@ -25,6 +26,6 @@ pub fn fill_random(bytes: &mut [u8]) {
         return simulated::fill(bytes);
     }
     let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty());
-    // Small requests are filled whole once the system has booted (getrandom(2)).
+    // Small requests are always filled completely once the system has booted (getrandom(2)).
     assert!(filled == Ok(bytes.len()), "the system gives no random bytes: {filled:?}");
 }

@@ -1,6 +1,10 @@
-//! Lets any work ask for disk space from the node that keeps the account of that disk.
+//! Lets any code request free disk space from the node that manages the space on that disk.
 //!
-//! On other disks, and in the client, these calls only measure.
+//! A node can free space by shrinking its WAL and its Raft log and, for some kinds of work, by
+//! trimming its undo log (the old pages kept for time travel). Lower layers cannot call the node
+//! directly, so it registers a `SpaceManager` for the device of its data directory, and the
+//! functions here look that up by path. On other disks, and in the client, no manager exists and
+//! these functions only measure the free space.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -10,34 +14,37 @@ use std::{fs, io};
 use super::files::free_bytes;
 use super::threads::lock;
 
-/// What work may do to the local past when it lacks room.
+/// Whether work that needs disk space may trim the undo log to get it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PastUse {
-    /// The work fails instead.
+    /// The undo log is kept, and the work fails instead.
     Keep,
-    /// It is a client's write, or writes depend on it.
+    /// The undo log may be trimmed, because the work is a client's write or writes depend on it.
     MayShorten,
-    /// It is a scheduled backup. It may shorten the past too, but ends no other work.
+    /// The work is a scheduled backup, which may also trim the undo log but must not abort other
+    /// work.
     ForBackup,
 }
 
+/// Manages the free space on one disk. The node implements this for its data directory.
 pub(crate) trait RoomKeeper: Send + Sync {
-    /// Tries to make `needed` bytes free, and waits for that.
+    /// Tries to make `needed` bytes free, and waits until that attempt has finished.
     fn make_room(&self, needed: u64, past_use: PastUse);
 
+    /// The disk space that the undo log uses.
     fn past_bytes(&self) -> u64;
 
-    /// How the user can get room from the past, if that is worth it.
+    /// Advice on freeing space by shrinking the undo log, or `None` if that is not worthwhile.
     fn past_advice(&self) -> Option<String>;
 
-    /// The free bytes that the calling thread must leave to writes.
+    /// The free bytes that the calling thread must leave for writes.
     fn claimed_bytes(&self) -> u64;
 }
 
-/// Each with the number of its device.
+/// The registered managers, each with the number of its device.
 static KEEPERS: Mutex<Vec<(u64, Weak<dyn RoomKeeper>)>> = Mutex::new(Vec::new());
 
-/// Makes `keeper` answer for the disk of `folder`.
+/// Registers `manager` for the disk that holds `dir`.
 pub(crate) fn keep_room(folder: &Path, keeper: Weak<dyn RoomKeeper>) {
     let mut keepers = lock(&KEEPERS);
     keepers.retain(|(_, keeper)| keeper.strong_count() > 0);
@@ -53,11 +60,13 @@ fn keeper_of(path: &Path) -> Option<Arc<dyn RoomKeeper>> {
     lock(&KEEPERS).iter().rfind(|(other, _)| *other == device)?.1.upgrade()
 }
 
-/// Like [`free_bytes`]. If fewer than `needed` are free, the WAL and the log shrink first.
+/// Like [`free_bytes`], but if fewer than `needed` bytes are free, first shrinks the WAL and the
+/// Raft log. The result can still be less than `needed`.
 pub(crate) fn make_room(path: &Path, needed: u64) -> io::Result<u64> {
     make_room_with(path, needed, PastUse::Keep)
 }
 
+/// Like `reclaim_space`, but `trimming` specifies whether the undo log may be trimmed too.
 pub(crate) fn make_room_with(path: &Path, needed: u64, past_use: PastUse) -> io::Result<u64> {
     let free = free_bytes(path)?;
     if free < needed
@@ -69,14 +78,16 @@ pub(crate) fn make_room_with(path: &Path, needed: u64, past_use: PastUse) -> io:
     Ok(free)
 }
 
-/// The bytes of the local past on the disk of `path`. They are room for what writes leave behind.
+/// The size of the undo log on the disk of `path`. This space counts as available for the data that
+/// writes store permanently.
 pub(crate) fn past_bytes(path: &Path) -> u64 {
     keeper_of(path).map_or(0, |keeper| keeper.past_bytes())
 }
 
-/// The sentence that follows a lack of room in `folder`. `way` says how to choose another.
+/// Returns the advice for an error about too little space in `dir`. `alternative` explains how to
+/// choose another directory.
 pub(crate) fn room_advice(folder: &Path, way: &str) -> String {
-    // A temporary folder is gone when the user reads this.
+    // Skip temporary directories, because they no longer exist when the user reads the message.
     let is_temporary = |it: &Path| {
         it.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".quorlite-"))
     };
@@ -84,13 +95,14 @@ pub(crate) fn room_advice(folder: &Path, way: &str) -> String {
     format!("Make room in {}, or {way}{}", folder.display(), past_advice(folder))
 }
 
-/// What a refusal ends with if the local past takes room on the disk of `path`. Otherwise empty.
+/// Returns a sentence to append to an error if the undo log uses space on the disk of `path`, and
+/// otherwise an empty string.
 pub(crate) fn past_advice(path: &Path) -> String {
     let advice = keeper_of(path).and_then(|keeper| keeper.past_advice());
     advice.map_or_else(String::new, |advice| format!(". {advice}"))
 }
 
-/// Fails if temporary files in `folder` take room that writes need now.
+/// Fails with `ENOSPC` if temporary files in `dir` are using space that writes need now.
 pub(crate) fn check_unclaimed(folder: &Path) -> io::Result<()> {
     let is_claimed = |keeper: Arc<dyn RoomKeeper>| {
         free_bytes(folder).is_ok_and(|free| free < keeper.claimed_bytes())
@@ -101,7 +113,8 @@ pub(crate) fn check_unclaimed(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The disk space of this process's open files that were in `folder`'s file system and have no name.
+/// The disk space used by files that this process has open on the file system of `dir`, but that
+/// have been unlinked.
 pub(crate) fn unnamed_bytes(folder: &Path) -> u64 {
     /// The unit of `st_blocks` (stat(2)).
     const SECTOR_BYTES: u64 = 512;
@@ -111,7 +124,8 @@ pub(crate) fn unnamed_bytes(folder: &Path) -> u64 {
     }
     let (device, mut seen) = (device_of(folder), Vec::new());
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten().map(|it| it.path());
-    // Reading the link asks no file system, and that of a backup target may hang.
+    // Check the link's text first, which accesses no file system, because that of a backup target
+    // may hang.
     let is_unnamed = |link: &Path| link.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
     for path in open.filter(|path| fs::read_link(path).is_ok_and(|link| is_unnamed(&link))) {
         let found = fs::metadata(path).ok().filter(|found| Some(found.dev()) == device);

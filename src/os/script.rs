@@ -1,7 +1,10 @@
-//! Finds the script that has started this process, and the scripts around that one.
+//! Finds the script that started this process, and the scripts that enclose that one. The `sqlite3`
+//! command uses this to recognise calls that belong to the same run of a script.
 //!
-//! A script is the nearest ancestor that does more than pass the command on. Its subshells belong
-//! to it. A terminal's shell is the script of what is typed there, but not of other scripts.
+//! The script is the nearest ancestor process that does more than pass the command on, as a wrapper
+//! such as `timeout` does. Subshells belong to their script. A terminal's shell counts as the
+//! script of the commands typed into it, but not as enclosing other scripts. All of this is
+//! inferred from `/proc`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -12,27 +15,29 @@ use std::time::Duration;
 use super::ancestors::{self, STOP_SIGNAL, SessionProcess};
 use super::process_tree::uptime;
 
-/// It starts unrelated jobs. Unlike cron, it gives them no session or process group of their own.
+/// A program that starts unrelated jobs but, unlike cron, gives them no session or process group of
+/// their own.
 const JOB_STARTER: &str = "run-parts";
 
-/// These start one shell after another for a single job.
+/// Programs that start one shell after another for a single job.
 const SHELL_STARTERS: [&str; 3] = ["find", "make", "xargs"];
 
-/// A shell keeps its script open above the descriptors that the script may use.
+/// A shell keeps its script open at this descriptor or higher, above those that the script may use.
 const SCRIPT_DESCRIPTOR_MIN: u32 = 10;
 
-/// A larger file at such a descriptor is hardly a script.
+/// A larger file at such a descriptor is unlikely to be a script.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct CallingScript {
-    /// This process and its ancestors in its session, the nearest first.
+    /// This process and its ancestors in the same session, nearest first.
     processes: Vec<SessionProcess>,
-    /// The script's place among them.
+    /// The index of the script in `processes`.
     place: usize,
 }
 
 impl CallingScript {
-    /// `passes_on` says whether a command line only wraps ours. `None` without `/proc`.
+    /// Finds the calling script. `is_wrapper` returns whether a command line only wraps ours.
+    /// Returns `None` if `/proc` is not available.
     pub(crate) fn find(passes_on: &dyn Fn(&[String]) -> bool) -> Option<Self> {
         let mut processes = ancestors::in_session();
         processes.reverse();
@@ -42,7 +47,7 @@ impl CallingScript {
                 return false;
             };
             let is_command = at == 0 || passes_on(&lines[at]);
-            // `timeout` makes a group by itself.
+            // `timeout` creates a process group of its own.
             let is_own_job = at == 0 && child.group != parent.group && !parent.ignores(STOP_SIGNAL);
             let is_shell_line = lines[at].get(1).is_some_and(|word| word == "-c");
             is_command && !is_own_job && parent.name != JOB_STARTER
@@ -54,27 +59,28 @@ impl CallingScript {
         Some(Self { processes, place })
     }
 
-    /// Names this run of the script, within [`ancestors::id_space`].
+    /// Returns an id for this run of the script, which is unique within an [`ancestors::id_space`].
     pub(crate) fn run(&self) -> String {
         run_of(&self.processes[self.place])
     }
 
-    /// All runs that this process is a part of, the nearest first. It may be a script itself,
-    /// because a shell can become its last command.
+    /// Returns the ids of all runs that this process is part of, nearest first. This process is
+    /// included, because a shell can `exec` its last command, so that it may itself have been a
+    /// script.
     pub(crate) fn enclosing_runs(&self) -> impl Iterator<Item = String> {
         let (own, outer) = self.processes.split_at(self.place + 1);
         own.iter().chain(outer.iter().take_while(|it| !it.ignores(STOP_SIGNAL))).map(run_of)
     }
 
-    /// The working directory that the script was started in, if its caller has told it.
+    /// The working directory in which the script was started, if its caller passed `PWD`.
     pub(crate) fn first_folder(&self) -> Option<PathBuf> {
         let variables = entries(&self.processes[self.place], "environ");
         let folder = variables.iter().find_map(|it| it.strip_prefix(b"PWD="))?;
         Some(OsStr::from_bytes(folder).into())
     }
 
-    /// The argument of `-c`, and the small files that its shell keeps open to read. The script's
-    /// own text is among them.
+    /// Returns the candidates for the script's text: the small files that its shell has open for
+    /// reading, and the argument of `-c`.
     pub(crate) fn texts(&self) -> impl Iterator<Item = String> {
         let open = fs::read_dir(format!("/proc/{}/fd", self.processes[self.place].id));
         let command = match command_line(&self.processes[self.place]).as_slice() {
@@ -86,9 +92,10 @@ impl CallingScript {
         let files = open.into_iter().flatten().flatten().filter_map(|entry| {
             let number: u32 = entry.file_name().to_str()?.parse().ok()?;
             let path = (number >= SCRIPT_DESCRIPTOR_MIN).then(|| entry.path())?;
-            // The link has the descriptor's access. A shell also keeps a script's log up here.
+            // The link's permissions reflect the descriptor's access mode. Skip writable files,
+            // because a shell also keeps a script's log file at a high descriptor.
             fs::symlink_metadata(&path).ok().filter(|it| it.permissions().readonly())?;
-            // By the time of the read, the descriptor may be a pipe's.
+            // Read by path, because the descriptor may refer to a pipe by the time of the read.
             let path = fs::read_link(path).ok()?;
             fs::metadata(&path).ok().filter(|it| it.is_file() && it.len() <= SCRIPT_BYTES_MAX)?;
             Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
@@ -96,7 +103,7 @@ impl CallingScript {
         files.chain(command)
     }
 
-    /// How long its terminal, cron job or service has run.
+    /// How long the session (the terminal, cron job or service) has been running.
     pub(crate) fn session_age(&self) -> Duration {
         let ticks = self.processes.last().map_or(0, |it| it.started);
         let started = ticks / rustix::param::clock_ticks_per_second();
@@ -104,7 +111,7 @@ impl CallingScript {
     }
 }
 
-/// Whether the process of a [`CallingScript::run`] still exists.
+/// Whether the process identified by a [`CallingScript::run`] still exists.
 pub(crate) fn is_running(run: &str) -> bool {
     let process = run.split_once('-').and_then(|(id, _)| SessionProcess::read(id));
     process.is_some_and(|it| run_of(&it) == run)
@@ -118,6 +125,7 @@ fn command_line(process: &SessionProcess) -> Vec<String> {
     entries(process, "cmdline").iter().map(|it| String::from_utf8_lossy(it).into()).collect()
 }
 
+/// Reads a file of NUL-separated entries from the process's directory in `/proc`.
 fn entries(process: &SessionProcess, file: &str) -> Vec<Vec<u8>> {
     let bytes = fs::read(format!("/proc/{}/{file}", process.id)).unwrap_or_default();
     bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|it| *it == 0).map(Vec::from).collect()

@@ -1,35 +1,40 @@
-//! Limits the unacknowledged bytes of a TCP connection, so that a slow link's queue stays short.
+//! Limits the unacknowledged bytes of a TCP connection, so that the queue of a slow link stays
+//! short.
 //!
-//! TCP fills the buffer of a modem, which can hold seconds of data. Heartbeats wait in the same
-//! buffer, and come too late. So a sender here has only as many bytes under way as the link has
-//! delivered within a target delay. That amount grows while a round trip is shorter than the
-//! target, and shrinks while it is longer. All connections over one link see the same round trip.
+//! TCP fills the buffer of a modem, which can hold seconds of data. Raft heartbeats wait in the
+//! same buffer and arrive too late. A sender that uses `SendWindow` therefore keeps only as many
+//! bytes in flight as the link recently delivered within a target delay. That amount grows while a
+//! round trip is shorter than the target, and shrinks while it is longer. All connections over one
+//! link observe the same round-trip time.
 
 use std::net::TcpStream;
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The target delay in microseconds. It fits into the default election timeout together with the
-/// pause between the heartbeats of an idle cluster. Less would slow down distant links.
+/// The target delay in microseconds. Added to the heartbeat interval of an idle cluster, it still
+/// fits into the default election timeout. A lower value would slow down long-distance links.
 static TARGET: AtomicU64 = AtomicU64::new(300_000);
 
-/// A receiver may delay its acknowledgement of fewer segments (RFC 5681, section 4.2).
+/// The smallest window. A receiver may delay its acknowledgement of fewer segments (RFC 5681,
+/// section 4.2).
 const SEGMENTS_MIN: u64 = 2;
 
-/// The most that an idle connection sends at once, as in TCP's initial window (RFC 6928).
+/// The most that an idle connection sends in one burst, as in TCP's initial window (RFC 6928).
 const SEGMENTS_AFTER_IDLE: u64 = 10;
 
-/// The kernel signals no acknowledgement, so a sender polls. It starts at a LAN's round trip.
+/// The kernel does not signal acknowledgements, so a sender polls. The interval starts at a LAN's
+/// round-trip time.
 const POLL_MIN: Duration = Duration::from_micros(50);
 const POLL_MAX: Duration = Duration::from_millis(10);
 
 /// The window of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct SendWindow {
-    /// Bytes that may be sent without asking the kernel.
+    /// Bytes that may be sent without querying the kernel.
     allowed: usize,
-    /// Bytes that were acknowledged within about the target delay, and the most that this has been.
+    /// Bytes acknowledged within about the last target delay. `recent_peak` is its highest value so
+    /// far.
     recent: u64,
     recent_peak: u64,
     acknowledged: u64,
@@ -42,8 +47,8 @@ impl SendWindow {
         TARGET.fetch_max(microseconds(election_timeout) / 10 * 3, Ordering::Relaxed);
     }
 
-    /// Waits until a part of `wanted` bytes may be sent, and returns its size. Returns `None` after
-    /// `wait_max`.
+    /// Waits until some of the `wanted` bytes may be sent, and returns how many. Returns `None` if
+    /// nothing may be sent within `wait_max`.
     pub(crate) fn reserve(
         &mut self,
         socket: &TcpStream,
@@ -56,7 +61,8 @@ impl SendWindow {
         }
         let began = Instant::now();
         loop {
-            // The write reports a closed connection. Other kinds of socket have no limit.
+            // Allow everything: the write will report a closed connection, and other kinds of
+            // socket have no limit.
             let Some(sample) = TcpSample::of(socket) else {
                 self.allowed = usize::MAX;
                 return Some(wanted);
@@ -77,9 +83,10 @@ impl SendWindow {
         }
     }
 
-    /// Takes a sample that is `elapsed` after the last one. Returns the bytes that may be sent.
+    /// Processes a sample taken `elapsed` after the previous one. Returns how many bytes may be
+    /// sent.
     fn update(&mut self, sample: &TcpSample, elapsed: Duration) -> u64 {
-        // With a target below the round trip of an empty link, the window could never grow.
+        // With a target below the round-trip time of an unloaded link, the window could never grow.
         let target = TARGET.load(Ordering::Relaxed).max(sample.round_trip_min / 4 * 5);
         let sum = self.recent + sample.acknowledged.saturating_sub(self.acknowledged);
         self.acknowledged = sample.acknowledged;
@@ -92,14 +99,14 @@ impl SendWindow {
     }
 }
 
-/// What the kernel knows about a connection.
+/// The kernel's statistics for a TCP connection.
 struct TcpSample {
     segment_bytes: u64,
-    /// Bytes since the connection began.
+    /// Bytes acknowledged since the connection was opened.
     acknowledged: u64,
-    /// Bytes that were written, and are unsent or under way.
+    /// Bytes that were written, and are unsent or in flight.
     unacknowledged: u64,
-    /// In microseconds.
+    /// The shortest round-trip time observed, in microseconds.
     round_trip_min: u64,
 }
 
@@ -149,8 +156,9 @@ mod tests {
 
     use super::*;
 
-    /// Sends for a minute over a link with this rate a millisecond. Returns the percentage of the
-    /// link that was used, and the longest wait in its queue. Times are in milliseconds.
+    /// Simulates sending for a minute over a link that carries `rate` bytes per millisecond.
+    /// Returns the percentage of the link's capacity that was used, and the longest wait in its
+    /// queue. Times are in milliseconds.
     fn simulate(rate: u64, round_trip: u16) -> (u64, u64) {
         let round_trip_min = u64::from(round_trip) * 1000;
         let mut sample =

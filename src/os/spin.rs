@@ -1,9 +1,10 @@
-//! Polls for a moment before a thread goes to sleep.
+//! Spins briefly before a thread blocks, to lower the latency for a single sequential client.
 //!
-//! Waking a thread on an idle core takes as long as a small request. A lone client that sends one
-//! request after the other pays that several times for each. So a thread polls first if its last
-//! wait was short. A pause in the work thus costs one moment of polling, and an idle node nothing.
-//! Several clients keep the cores awake and need them, so nobody polls then.
+//! Waking a thread on an idle core takes as long as a small request, and a lone client that sends
+//! one request after another pays that cost several times per request. A thread therefore polls
+//! first if its previous wait was short. A pause in the work costs only one brief spin, and an idle
+//! node does not spin at all. With several clients no thread spins, because they keep the cores
+//! awake and need them.
 
 use std::io::{self, Read as _};
 use std::net::TcpStream;
@@ -15,25 +16,28 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-/// The longest wait that is short. It covers a client or a peer on the same machine or switch.
+/// How long a thread polls, and the longest wait that counts as short. It covers a client or a peer
+/// on the same machine or switch.
 const POLL_MAX: Duration = Duration::from_micros(150);
 
-/// With one core, the thread that is waited for cannot run meanwhile.
+/// Whether there are several cores. With only one, the awaited thread could not run during the
+/// spin.
 static HAS_CORES: LazyLock<bool> =
     LazyLock::new(|| std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1));
 
-/// The address of the waiter that got the last request, and whether it got the one before too.
+/// The address of the `SpinWait` whose connection received the last request. `IS_ALONE` is whether
+/// that connection also received the request before it.
 static LAST_CLIENT: AtomicUsize = AtomicUsize::new(0);
 static IS_ALONE: AtomicBool = AtomicBool::new(false);
 
-/// One place at which a thread waits again and again.
+/// The state of one place in the code where a thread waits repeatedly.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SpinWait {
     was_short: bool,
 }
 
 impl SpinWait {
-    /// Records that a request has come to the connection that waits here.
+    /// Records that a request has arrived on the connection that owns this value.
     pub(crate) fn note_request(&self) {
         let own = std::ptr::from_ref(self).addr();
         IS_ALONE.store(LAST_CLIENT.swap(own, Ordering::Relaxed) == own, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! Named threads, their priorities and their scheduling state, and mutexes.
+//! Helpers for threads: spawning them with names, lowering their priority, sampling their
+//! scheduling state, and locking mutexes without poisoning.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +11,7 @@ use super::process::die;
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
 
-/// With this nice increment, a thread gets a third of the time of one that competes with it.
+/// The nice increment at which a thread gets a third of the CPU time of a competing thread.
 const YIELDING: i32 = 5;
 
 /// Spawns a thread with a name, which debuggers and `top -H` show.
@@ -30,7 +31,8 @@ pub fn spawn_with_stack<T: Send + 'static>(
     spawn_boxed(Builder::new().stack_size(stack_bytes), name, Box::new(work))
 }
 
-/// With the box, the code that starts a thread is compiled once per result and not per closure.
+/// Boxing the closure means that the code to start a thread is compiled once per result type and
+/// not once per closure.
 fn spawn_boxed<T: Send + 'static>(
     builder: Builder,
     name: &str,
@@ -66,9 +68,10 @@ pub fn lower_priority() {
     }
 }
 
-/// Lets other threads go first, but never starves the calling one. For work that holds a snapshot.
+/// Lowers the calling thread's priority moderately, so that it is never starved. This is meant for
+/// work that holds a database snapshot.
 pub fn yield_priority() {
-    // The work is correct at any priority.
+    // An error is ignored, because the work is correct at any priority.
     rustix::process::nice(YIELDING).ok();
 }
 
@@ -94,7 +97,7 @@ impl Activity {
         let read =
             |what: &str| std::fs::read_to_string(format!("/proc/self/task/{thread}/{what}")).ok();
         let ran = read("schedstat")?.split_whitespace().next()?.parse().ok()?;
-        // The number of the system call it is in, or "running".
+        // This file starts with the number of the current system call, or with "running".
         let call = read("syscall")?;
         let number = call.split_whitespace().next()?.parse::<libc::c_long>();
         Some(Self { ran, waits_for_thread: number == Ok(libc::SYS_futex) })

@@ -1,4 +1,8 @@
-//! Background threads that end with their handles.
+//! Background threads whose lifetime is tied to a handle.
+//!
+//! * `Worker` runs a loop that sleeps between rounds, and can be woken or stopped.
+//! * `BackgroundQueue` runs slow tasks one after another on a single thread.
+//! * `Gate` lets threads wait until another thread has finished a step.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -16,18 +20,19 @@ pub(crate) struct Worker<T = ()> {
     thread: Option<JoinHandle<T>>,
 }
 
-/// The thread's side. The channel gets a message to wake up, and closes to stop.
+/// The worker thread's end of the control channel. A message wakes the thread, and closing the
+/// channel stops it.
 pub(crate) struct Sleeper(pub(crate) Receiver<()>);
 
 impl Sleeper {
-    /// Sleeps for `time` at most. Returns false at once if the thread must stop.
+    /// Sleeps for at most `time`. Returns false immediately if the thread must stop.
     pub(crate) fn sleep(&self, time: Duration) -> bool {
         self.0.recv_timeout(time) != Err(RecvTimeoutError::Disconnected)
     }
 }
 
 impl<T: Send + 'static> Worker<T> {
-    /// Starts the thread. A stop waits `wait_max` for its end, and then leaves it behind.
+    /// Starts the thread. Stopping waits up to `wait_max` for it to finish, and then abandons it.
     pub(crate) fn spawn(
         name: &'static str,
         wait_max: Duration,
@@ -55,7 +60,8 @@ impl<T> Worker<T> {
         self.wake = None;
     }
 
-    /// Stops the thread. Returns `None` if it is late, or if an earlier call got its result.
+    /// Stops the thread and returns its result. Returns `None` if the thread does not finish in
+    /// time, or if an earlier call has taken the result.
     pub(crate) fn stop(&mut self) -> Option<thread::Result<T>> {
         self.begin_stop();
         let has_ended = self.ended.recv_timeout(self.wait_max) != Err(RecvTimeoutError::Timeout);
@@ -75,7 +81,7 @@ impl<T> Drop for Worker<T> {
 #[derive(Clone)]
 pub(crate) struct Gate(Receiver<()>);
 
-/// Dropping it opens its [`Gate`].
+/// Dropping this key opens its [`Gate`].
 pub(crate) struct GateKey {
     _sender: Sender<()>,
 }
@@ -93,17 +99,18 @@ impl Gate {
 
 type BoxedTask = Box<dyn FnOnce() + Send>;
 
-/// A thread that does slow work for its owner, one piece after the other. It starts with the first
-/// piece, and ends with this handle.
+/// A thread that runs slow tasks for its owner, one after another. The thread starts with the first
+/// task, and ends after this handle is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct BackgroundQueue(Option<Sender<BoxedTask>>);
 
-/// The result of one piece of work. Dropping it waits for the end of that work.
+/// The pending result of one task. Dropping it waits for the task to finish.
 #[derive(Debug)]
 pub(crate) struct BackgroundTask<T>(Receiver<T>);
 
 impl BackgroundQueue {
-    /// Starts the work. If there can be no other thread, the caller does it now.
+    /// Queues a task. If no thread can be started, or in a single-threaded simulation, the task
+    /// runs immediately on the calling thread.
     pub(crate) fn start<T: Send + 'static>(
         &mut self,
         name: &'static str,
@@ -125,7 +132,7 @@ impl BackgroundQueue {
 }
 
 impl<T> BackgroundTask<T> {
-    /// Waits up to `wait_max` for the end of the work, and returns whether it has come.
+    /// Waits up to `wait_max` for the task to finish, and returns whether it has finished.
     pub(crate) fn ends_within(&self, wait_max: Duration) -> bool {
         let mut waiting = Select::new();
         waiting.recv(&self.0);
@@ -133,8 +140,11 @@ impl<T> BackgroundTask<T> {
             || (!wait_max.is_zero() && waiting.ready_timeout(wait_max).is_ok())
     }
 
+    /// Waits for the task and returns its result.
+    ///
     /// # Panics
-    /// If the work has panicked.
+    ///
+    /// If the task has panicked.
     pub(crate) fn wait(self) -> T {
         self.0.recv().expect("the work beside this thread has no defect")
     }

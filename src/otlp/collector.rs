@@ -1,7 +1,8 @@
-//! Sends a request in the protocol that the endpoint speaks.
+//! Sends metrics to an OpenTelemetry collector, in whichever protocol its endpoint supports.
 //!
 //! `-otlp-endpoint` has no scheme and no path, so a push tries each protocol, beginning with the
-//! one that worked last. It never tries another port, and never gives up TLS.
+//! one that worked last. It never tries another port, and never falls back from TLS to an
+//! unencrypted connection.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -22,10 +23,10 @@ const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// How much of a response is read. It holds at most a count and a reason.
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
-/// How much of the collector's own text a log line repeats.
+/// How many characters of the collector's response are quoted in a log line.
 const QUOTE_LETTERS_MAX: usize = 200;
 
-/// Each protocol's name and HTTP path.
+/// The name and HTTP path of each protocol. gRPC has no path.
 const PROTOCOLS: [(&str, Option<&str>); 3] = [
     ("http", Some("/v1/metrics")),
     ("grpc", None),
@@ -41,33 +42,33 @@ pub(crate) struct Collector {
     pub(super) endpoint: String,
     origin: Uri,
     agent: Agent,
-    /// TLS for gRPC; `None` sends in clear.
+    /// The TLS client for gRPC. `None` sends unencrypted.
     caller: Option<Caller>,
     trusts_any: bool,
-    /// The index in [`PROTOCOLS`] of the one that worked last.
+    /// The index in [`PROTOCOLS`] of the protocol that worked last.
     first: usize,
 }
 
 enum ProtocolFailure {
-    /// The endpoint has understood the request. Another protocol would not help.
+    /// The endpoint understood the request and refused it, so another protocol would not help.
     Refused(String),
     /// Another protocol may work.
     NotDelivered(String),
 }
 
-/// Why the settings of the collector stop the start.
+/// An error in the collector's settings, which keeps the node from starting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BadCollector {
     #[error("-otlp-endpoint {0} is not host:port")]
     Endpoint(String),
     #[error(transparent)]
     Tls(#[from] tls::Unusable),
-    /// The words of `proxy::find`.
+    /// The error message of `proxy::find`.
     #[error("{0}")]
     Proxy(String),
 }
 
-/// Why a push failed. The next push replaces it.
+/// The reason why a push failed. It is not retried, because the next push supersedes it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum PushError {
     #[error("it rejects {count} of the values: {why}")]
@@ -107,7 +108,7 @@ impl Collector {
         json!({ "endpoint": self.endpoint, "insecure": insecure, "no_verify": self.trusts_any })
     }
 
-    /// Delivers a request and returns the name of the protocol.
+    /// Delivers a request, and returns the name of the protocol that worked.
     pub(super) fn send(&mut self, request: &[u8]) -> Result<&'static str, PushError> {
         let mut reasons = Vec::new();
         for index in (0..PROTOCOLS.len()).cycle().skip(self.first).take(PROTOCOLS.len()) {
@@ -142,7 +143,7 @@ impl Collector {
         let status = response.status().as_u16();
         let why = format!("{path} answers {status} \"{}\"", quote(&body));
         match status {
-            // Some web applications answer every path with their first page.
+            // Some web applications respond to every path with their home page.
             200..300 if response.body().mime_type() != Some("text/html") => Ok(body),
             401 | 429 => Err(ProtocolFailure::Refused(why)),
             // A gateway in front of a gRPC port may answer with any other status.

@@ -1,9 +1,12 @@
-//! Makes one gRPC call on a new HTTP/2 connection (RFC 9113).
+//! A minimal gRPC client, which makes one call to an OpenTelemetry collector on a new HTTP/2
+//! connection (RFC 9113).
 //!
-//! rqlite's command lines name a collector's gRPC port, and the gRPC libraries need an async
-//! runtime. One small call needs little of HTTP/2: the request fits into the first flow-control
-//! window, and its headers are literals. The response's headers are not decoded. A collector sends
-//! a message and trailers if it took the request, and only trailers if it did not.
+//! gRPC is needed because command lines written for rqlite specify a collector's gRPC port. The
+//! gRPC libraries would need an async runtime, whereas one small call needs little of HTTP/2: the
+//! request fits into the first flow-control window, and its headers are literals.
+//!
+//! The response's headers are not decoded. A collector sends a message and trailers if it accepted
+//! the request, and only trailers if it did not.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -28,7 +31,8 @@ const PADDED: u8 = 8;
 /// The largest frame that every peer accepts (section 4.2).
 const FRAME_BYTES_MAX: usize = 16_384;
 
-/// What each side may send before the other allows more (section 6.9.2).
+/// The initial flow-control window: what each side may send before the other allows more (section
+/// 6.9.2).
 const WINDOW_BYTES: usize = 65_535;
 
 /// Sends `message`. Returns the response, or `None` if the server refuses the call.
@@ -87,13 +91,13 @@ fn request(scheme: &str, authority: &str, message: &[u8]) -> io::Result<Vec<u8>>
     Ok(bytes)
 }
 
-/// What gRPC puts before a message: "not compressed", and the length.
+/// The prefix of a gRPC message: a flag for "not compressed", and the length.
 fn prefix(message: &[u8]) -> [u8; 5] {
     let [.., a, b, c, d] = message.len().to_be_bytes();
     [0, a, b, c, d]
 }
 
-/// Encodes a text without compression (RFC 7541, section 5.2).
+/// Encodes a header string without compression (RFC 7541, section 5.2).
 fn literal(text: &str) -> Vec<u8> {
     let length = match text.len().checked_sub(0x7f) {
         None => varint(text.len()),
@@ -112,7 +116,7 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
 fn read_frame(stream: &mut impl Read) -> io::Result<(u8, u8, Vec<u8>)> {
     let mut head = [0; 9];
     stream.read_exact(&mut head)?;
-    // No allowed length has a first byte, but the text of HTTP/1 does.
+    // The first byte of a permitted frame length is always 0, unlike that of an HTTP/1 response.
     let [0, high, low, kind, flags, ..] = head else { return Err(not_grpc()) };
     let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
     stream.read_exact(&mut payload)?;
@@ -130,7 +134,8 @@ fn not_grpc() -> io::Error {
     io::Error::other("its response is not gRPC")
 }
 
-/// A connection with one deadline for all reads and writes, so that a trickle cannot hold it.
+/// A connection with one deadline for all reads and writes, so that a very slow peer cannot hold it
+/// open.
 pub(super) struct DeadlineSocket {
     stream: TcpStream,
     deadline: Instant,

@@ -1,7 +1,8 @@
-//! Encodes `ExportMetricsServiceRequest` and reads its response.
+//! Encodes OpenTelemetry's `ExportMetricsServiceRequest` in Protocol Buffers, and decodes the
+//! response.
 //!
-//! The field numbers are those of opentelemetry-proto 1.x, which never changes them. Names and
-//! units are rqlite's, because receivers build the names of their series from both.
+//! The field numbers are those of opentelemetry-proto 1.x, which never changes them. Metric names
+//! and units match rqlite's, because receivers derive the names of their series from both.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,7 +16,7 @@ const DELIMITED: u8 = 2;
 /// `AGGREGATION_TEMPORALITY_CUMULATIVE`: a value is the total since the start time.
 const CUMULATIVE: u8 = 2;
 
-/// Builds a request. `time` runs from the start of counting until now, both since 1970.
+/// Builds a request. `time` ranges from the start of counting until now, both measured since 1970.
 pub(super) fn request(node_id: &str, time: Range<Duration>, samples: &[Sample]) -> Vec<u8> {
     let attributes = [
         ("service.name", "rqlite"),
@@ -61,7 +62,7 @@ const fn tag(number: u8, kind: u8) -> u8 {
     number << 3 | kind
 }
 
-/// Encodes a text or a nested message.
+/// Encodes a string or a nested message.
 fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
     [&[tag(number, DELIMITED)][..], &varint(content.len()), content].concat()
@@ -72,7 +73,7 @@ fn fixed(number: u8, value: u128) -> Vec<u8> {
     [&[tag(number, FIXED_64)][..], &value.to_le_bytes()].concat()
 }
 
-/// Encodes seven bits a byte, the lowest first.
+/// Encodes a varint: seven bits per byte, least significant first.
 pub(super) fn varint(mut value: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while value >= 0x80 {

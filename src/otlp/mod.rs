@@ -1,13 +1,13 @@
-//! Pushes the metrics to an OpenTelemetry collector.
+//! Periodically pushes the node's metrics to an OpenTelemetry collector (`-otlp-endpoint`).
 //!
 //! Only the `otlp` thread waits for the collector. Counters are totals since the start, so a failed
-//! push is neither kept nor repeated: the next one replaces it.
+//! push is neither kept nor retried: the next push supersedes it.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `message` | the request and the response, in Protocol Buffers |
-//! | `collector` | finds the protocol of the endpoint, and sends over HTTP |
-//! | `grpc` | one call over HTTP/2 |
+//! | `collector` | detects the protocol of the endpoint, and sends over HTTP |
+//! | `grpc` | one gRPC call over HTTP/2 |
 
 mod collector;
 mod grpc;
@@ -38,7 +38,7 @@ pub(crate) struct MetricsPusher {
 }
 
 impl MetricsPusher {
-    /// Starts the thread. It pushes at once, so that a wrong setting shows at the start.
+    /// Starts the thread. It pushes immediately, so that a wrong setting is reported at startup.
     pub(crate) fn start(
         mut collector: Collector,
         interval: Duration,
@@ -72,7 +72,7 @@ impl MetricsPusher {
         Ok(Self { _worker: worker, state })
     }
 
-    /// Returns the function that builds `otlp_metrics` of `/status`.
+    /// Returns a function that builds the `otlp_metrics` section of `/status`.
     pub(crate) fn status(&self) -> impl Fn() -> Value + Send + use<> {
         let state = Arc::clone(&self.state);
         move || os::lock(&state).to_json()

@@ -1,4 +1,4 @@
-//! Tests the formats, and the thread against collectors on loopback.
+//! Tests the OTLP encodings, and the push thread against fake collectors on loopback.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};
@@ -15,7 +15,8 @@ const TRAILERS: &[u8] = b"\0\0\x0f\x01\x05\0\0\0\x01\0\x0bgrpc-status\x010";
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 const NOT_FOUND: &[u8] = b"HTTP/1.1 404 Not Found\r\n\r\nno\n";
 
-/// Answers one connection with each response, and reports the first line of each request.
+/// Starts a fake collector that serves one connection per response. The receiver gets the first
+/// line of each request.
 fn collector(responses: &[&[u8]]) -> (Collector, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let collector = Collector::new(&listener.local_addr().unwrap().to_string(), None).unwrap();
@@ -93,7 +94,8 @@ fn failures_say_why() {
 #[test]
 fn the_start_and_the_stop_each_push() {
     let (collector, _) = collector(&[OK, OK]);
-    // The channel closes when the thread ends, which may be later than the drop waits.
+    // The channel closes when the thread ends, which may be after `drop` has stopped waiting for
+    // it.
     let (running, ended) = bounded::<()>(0);
     let samples = move || {
         let _held = &running;

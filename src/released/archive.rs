@@ -1,4 +1,8 @@
-//! The released ways to read an archive. Their error has no variant for a missing key.
+//! The released API for reading an archive (the Raft log at a backup target), kept for
+//! compatibility.
+//!
+//! Each method wraps its counterpart in `restore`. The released error type has no variant for a
+//! missing decryption key, so that case is reported as `Usage`.
 
 use std::path::{Path, PathBuf};
 
@@ -8,13 +12,13 @@ use crate::backup::{Board, TargetSpec};
 use crate::restore::{self, Archive, ArchiveSet, Moment, Point, Step, TimelineOptions};
 use crate::util::stop::Stop;
 
-/// Why an archive cannot give what was asked for. Each variant holds a sentence.
+/// The reason why a request to an archive failed. Each variant holds the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
-    /// The configuration or the moment is wrong.
+    /// The configuration or the requested point in time is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The target does not answer. The archive may be intact.
+    /// The target does not respond. The archive may be intact.
     #[error("{0}")]
     Target(String),
     /// A part of the archive is missing or damaged.
@@ -32,8 +36,8 @@ impl From<ArchiveError> for String {
 }
 
 impl Archive {
-    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
-    /// `timeline`, it takes the one that was being written at the `moment`.
+    /// Opens the archive that a configuration file for `-auto-backup` or `-auto-restore` specifies.
+    /// Without a `timeline`, it chooses the one that was being written at `moment`.
     pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
         let targets = TargetSpec::read(file).map_err(released)?;
         let locations: Vec<_> = targets.into_iter().map(|it| it.location).collect();
@@ -45,14 +49,14 @@ impl Archive {
         archives.pick(moment, warn).map_err(released)
     }
 
-    /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
-    /// Fails for a time behind that end, because the archive may lack writes.
+    /// Returns the state at `moment`, and whether the archive ends there. Fails for a time after
+    /// that end, because later writes may be missing from the archive.
     pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
         self.locate_confirmed(moment, |_, _| false).map_err(released)
     }
 
-    /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
-    /// missing, `visit` gets a sentence.
+    /// Passes the archived statements to `visit`, newest first, until it returns false. Where
+    /// entries are missing, `visit` receives an `Err` that describes the gap.
     pub fn history(
         &self,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
@@ -70,8 +74,8 @@ impl Archive {
             .map_err(released)
     }
 
-    /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
-    /// folder `scratch`. The caller removes that folder, also after an error.
+    /// Builds, checks and syncs the database as of `entry` in the empty directory `temp_dir`, and
+    /// returns the path of its file. The caller removes that directory, even after an error.
     pub fn rebuild(
         &self,
         entry: u64,

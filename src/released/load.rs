@@ -1,4 +1,4 @@
-//! The released second name of the check of a database file.
+//! A released alias for the check of a database file, kept for compatibility.
 
 use std::path::Path;
 

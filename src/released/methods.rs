@@ -1,4 +1,4 @@
-//! Released methods that have a newer form or name.
+//! Released methods that now have a newer form or name. Each forwards to its replacement.
 
 use std::io::Read;
 use std::path::Path;
@@ -17,7 +17,8 @@ use crate::node::{
 use crate::tls::{Caller, Doorkeeper};
 
 impl Handle {
-    /// Like `execute`, but admitted even when disk space is low. For requests that free space.
+    /// Like `execute`, but accepted even when disk space is low. Use it for requests that free
+    /// space.
     pub fn execute_from_reserve(
         &self,
         batch: Batch,
@@ -27,12 +28,13 @@ impl Handle {
         self.execute_by(batch, payload, wait_max, Allowance::Reserve, &WriteOptions::default())
     }
 
-    /// Whether the archive lacks entries that a load has cut off the log.
+    /// Whether a load has cut entries off the Raft log that are not archived yet.
     pub fn has_unarchived_load(&self) -> bool {
         self.has_load_after(0)
     }
 
-    /// Takes the database as a recent load left it, if the node has pinned one for the archive.
+    /// Takes the database as a recent load left it, if the node has kept that state for the
+    /// archive.
     pub fn take_loaded(&self) -> Option<Content> {
         self.take_loaded_for(0)
     }
@@ -44,8 +46,8 @@ impl Handle {
 }
 
 impl Restore {
-    /// Fetches the backup if this data directory needs one. `file` is the configuration. A failure
-    /// leaves no data in the directory.
+    /// Fetches the backup if this data directory needs one. `file` is the configuration file. A
+    /// failure leaves no data in the directory.
     pub fn begin(
         file: Option<&Path>,
         directory: &Path,

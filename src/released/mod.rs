@@ -1,16 +1,17 @@
-//! Adapters for released Rust items that the programs no longer use.
+//! Compatibility adapters for public Rust items that earlier releases published and that Quorlite's
+//! own programs no longer use.
 //!
-//! Each is public under its released path. Nothing else in the crate may call one, so the types
-//! behind them can change.
+//! Each item is re-exported under its released path. Nothing else in the crate may call one, so
+//! that the internal types behind them can change freely.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `archive` | reading an archive, with the error of four variants |
-//! | `diff` | the comparison of two files, under its path in `db` |
+//! | `archive` | reading an archive, with the released four-variant error |
+//! | `diff` | the comparison of two files, under its released path in `db` |
 //! | `history` | the statements of a log entry, as JSON |
-//! | `load` | a second name of the check of a file |
+//! | `load` | an alias for the check of a database file |
 //! | `methods` | methods that have a newer form or name |
-//! | `server` | reading a command line and running a node as two steps |
+//! | `server` | parsing a command line and running a node as two steps |
 //! | `targets` | the traits for targets and sources of backups |
 
 pub(crate) mod archive;

@@ -1,4 +1,8 @@
-//! Reading a command line and running a node as two steps.
+//! The released API that parses a command line and runs a node in two separate steps.
+//!
+//! The public `Config` cannot gain fields for newer flags. `Config::from_arguments` therefore
+//! remembers the command line for each data directory, and `run` parses the newer flags from it
+//! again.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,8 +13,8 @@ use crate::config::{self, Config, Failure, Parsed, ServerArguments};
 use crate::os;
 use crate::server::{self, Host, ServerError};
 
-/// The last command line that was parsed for each data directory. `Config` lacks the newer flags,
-/// and a new field would break the programs that build one.
+/// The last command line that was parsed for each data directory. `Config` has no fields for the
+/// newer flags, and adding one would break the programs that construct it.
 static COMMAND_LINES: Mutex<BTreeMap<PathBuf, Vec<OsString>>> = Mutex::new(BTreeMap::new());
 
 impl Config {
@@ -29,8 +33,9 @@ impl Config {
 
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 ///
-/// Flags for which `Config` has no field, such as `-memory-max`, are those that
-/// `Config::from_arguments` has read for this data directory. So give it the final directory.
+/// Flags for which `Config` has no field, such as `-memory-max`, come from the command line that
+/// `Config::from_arguments` parsed for this data directory. Therefore pass the final directory to
+/// that function.
 pub fn run(config: &Config) -> Result<(), ServerError> {
     let given = os::lock(&COMMAND_LINES).get(&config.folder).cloned().unwrap_or_default();
     let arguments =
@@ -38,7 +43,8 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     server::serve(config, &arguments.values, Host::Caller).map(drop)
 }
 
-/// Like [`run`], with those flags from `arguments`. The node may restart the program.
+/// Like [`run`], but reads the flags that `Config` has no field for from `arguments`. The node may
+/// restart the program.
 #[doc(hidden)]
 pub fn run_with_flags(
     config: &Config,

@@ -1,4 +1,8 @@
-//! The released traits for targets and sources of backups, on top of [`crate::backends`].
+//! The released traits for targets and sources of backups, kept for compatibility.
+//!
+//! Quorlite's own programs use [`crate::backends`] directly. `Adapter` implements the traits on top
+//! of those backends, and converts their typed errors to strings. The *catalogue* is the file that
+//! lists a target's backups.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -13,8 +17,9 @@ use crate::backup::target::{self, Context, Found};
 use crate::fields::Fields;
 use crate::restore::{BackupCandidates, BackupListing, TargetLocation, TimelineOptions};
 
-/// The released traits tell an error as a sentence.
+/// The released traits report errors as strings.
 type TextResult<T> = Result<T, String>;
+/// A callback that fails if the caller may no longer replace the file.
 type MayReplace<'a> = &'a mut dyn FnMut() -> TextResult<()>;
 
 /// Builds a target from the `type` and `sub` fields of a configuration.
@@ -49,7 +54,7 @@ pub trait Target: Send {
     /// The name of backups, without the timestamp prefix.
     fn name(&self) -> &str;
 
-    /// Whether it can remove backups.
+    /// Whether the target can remove backups.
     fn can_remove(&self) -> bool {
         true
     }
@@ -93,7 +98,8 @@ pub trait Target: Send {
         Ok(None)
     }
 
-    /// Preserves a file under the unused name `kept_as`. On failure it keeps its old name.
+    /// Preserves a file by renaming it to the unused name `kept_as`. On failure it keeps its old
+    /// name.
     fn set_aside(&mut self, name: &str, _kept_as: &str) -> Result<(), String> {
         Err(format!("{name} cannot be renamed at {}", self.describe()))
     }
@@ -114,8 +120,8 @@ pub trait Target: Send {
     /// Replaces the catalogue atomically.
     fn save_catalogue(&mut self, catalogue: &[u8]) -> Result<(), String>;
 
-    /// Like [`Self::save_catalogue`], but fails if `may_replace` does. Calls it as late as
-    /// possible.
+    /// Like [`Self::save_catalogue`], but fails if `may_replace` fails. That callback is called as
+    /// late as possible.
     fn save_catalogue_if(
         &mut self,
         catalogue: &[u8],
@@ -129,8 +135,8 @@ pub trait Target: Send {
     /// allows. A failure leaves no partial backup under that name.
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String>;
 
-    /// Like [`Self::put`], but fails if `may_replace` does. Calls it after reading all of `source`,
-    /// just before the backup takes its name.
+    /// Like [`Self::put`], but fails if `may_replace` fails. That callback is called after all of
+    /// `source` has been read, just before the backup gets its final name.
     fn put_if(
         &mut self,
         copy: &Copy,
@@ -156,7 +162,7 @@ pub trait Target: Send {
     fn remove(&mut self, name: &str) -> Result<(), String>;
 }
 
-/// A place to restore from.
+/// A location from which a backup can be restored.
 pub trait Source {
     /// The source's name in the log.
     fn describe(&self) -> String;

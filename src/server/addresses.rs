@@ -1,5 +1,8 @@
-//! Gives a node its addresses and id where no flag names them: in the mode `lan`, where all share
-//! one command line, and after `init` or `join`.
+//! Chooses a node's advertised addresses and its id when no flag specifies them, and restarts the
+//! node when the chosen address changes.
+//!
+//! This is needed in two cases: with the discovery mode `lan`, where all nodes share one command
+//! line, and in a data directory that `quorlited init` or `join` has set up (see `server::setup`).
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -21,11 +24,13 @@ use crate::{discovery, os, outbound};
 /// Interval between checks for an address and for signals.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
-/// How long a warning may delay the start. The names that it is about are in a local file.
+/// How long the name lookup for the loopback warning may delay startup. The names in question are
+/// in `/etc/hosts`, so they resolve quickly.
 const RESOLVE_MAX: Duration = Duration::from_secs(1);
 
-/// Replaces advertised wildcards by this machine's address. Only a new node of the mode `lan` waits
-/// for one. Returns `None` if a signal ends that wait.
+/// Replaces advertised wildcard addresses by this host's address. Only a new node in the discovery
+/// mode `lan` waits for the host to get an address. Returns `None` if a signal interrupts that
+/// wait.
 pub(super) fn resolve(
     config: &Config,
     signals: &mut Signals,
@@ -59,14 +64,16 @@ pub(super) fn resolve(
     Ok(Some(resolved))
 }
 
-/// Whether a start would now advertise another address after `init` or `join`.
+/// Whether a node that `init` or `join` has set up would advertise a different address if it
+/// started now.
 pub(super) fn has_moved(given: &Config, resolved: &Config) -> bool {
     let differs =
         |it: SetupFolder| it.advertising(given).raft_advertised != resolved.raft_advertised;
     lan_config(given).is_none() && SetupFolder::of(&given.folder).is_some_and(differs)
 }
 
-/// Calls `restart` when the address that the node has chosen has given way to another.
+/// Returns a task that calls `restart` when the address that the node has chosen is replaced by
+/// another; `None` if there is nothing to watch.
 pub(super) fn poll_task(
     given: &Config,
     resolved: &Config,
@@ -92,8 +99,9 @@ pub(super) fn poll_task(
     })))
 }
 
-/// Debian gives a machine's own name the address 127.0.1.1. Listening elsewhere instead would open
-/// a node that has been private so far.
+/// Warns if a listen address is a host name that resolves only to loopback, as Debian maps a
+/// machine's own name to 127.0.1.1. The address is not corrected, because listening elsewhere would
+/// expose a node that has been private so far.
 fn warn_of_loopback(config: &Config) {
     for (flag, address) in [("http", &config.http_address), ("raft", &config.raft_address)] {
         if !address.is_loopback()
@@ -113,7 +121,8 @@ fn warn_of_loopback(config: &Config) {
     }
 }
 
-/// A random id. Small machines often share a host name, and DHCP reuses addresses.
+/// Returns a random id for a new node, or `None` to use the default. The id is random because small
+/// machines often share a host name, and DHCP reuses addresses.
 pub(super) fn new_id(config: &Config) -> Option<String> {
     if lan_config(config).is_some() {
         Some(format!("node-{:.8}", os::random_name()))

@@ -1,10 +1,14 @@
-//! Data directories of rqlite: `quorlited adopt DIR`, and the refusal to start empty in one.
+//! Migrates a data directory of rqlite with `quorlited adopt DIR`, and keeps a node from starting
+//! empty in a directory that has not been adopted.
 //!
-//! rqlite's files are only read. `adopt` makes one database of `db.sqlite` and its WAL, and leaves
-//! it where `-auto-restore` keeps its backup. The next start loads it before it accepts a write.
+//! rqlite's files are only read. `adopt` merges `db.sqlite` and its WAL into a new database file,
+//! and leaves that file where `-auto-restore` keeps its fetched backup. The next start loads the
+//! file before it accepts a write.
 //!
-//! rqlite does not record which entry it applied last. So a copy is known to be complete only if it
-//! has the checksum of the last snapshot, and no write or change of members follows in the log.
+//! rqlite does not record which log entry it applied last. The copy is therefore known to be
+//! complete only if it has the checksum of the last snapshot, and no write or membership change
+//! follows that snapshot in the log. Otherwise `adopt` explains what may be missing and exits with
+//! status 3, or refuses if the copy is clearly behind.
 
 mod raft_db;
 
@@ -27,37 +31,40 @@ use crate::storage::durable;
 use crate::storage::lock::{DirectoryLock, LockError};
 use crate::util::advice::advice;
 
-/// rqlite's log. Every version has it, locks it while it runs, and changes it with each write.
+/// rqlite's Raft log. Every version of rqlite has this file, locks it while running, and changes it
+/// with each write.
 const LOG: &str = "raft.db";
 
 const DATABASE: &str = "db.sqlite";
 const WAL: &str = "db.sqlite-wal";
 
-/// The folders of rqlite's snapshots, in version 10 and before.
+/// The directories of rqlite's snapshots, in version 10 and in earlier versions.
 const SNAPSHOTS: [&str; 2] = ["wsnapshots", "rsnapshots"];
 
-/// Holds the checksum that the database had at the last snapshot, since version 9.2.1.
+/// Holds the checksum that the database had at the last snapshot, since rqlite 9.2.1.
 const FINGERPRINT: &str = "clean_snapshot";
 
-/// The size of the database that rqlite begins with: one page, and so no table.
+/// The size of the empty database that rqlite starts with: one page, and therefore no tables.
 const BLANK_BYTES: u64 = 4096;
 
-/// rqlite takes a snapshot at its stop only if the database has changed since the last one.
+/// The advice includes a write because rqlite takes a snapshot at shutdown only if the database has
+/// changed since the last snapshot.
 const FLUSH_ADVICE: &str = "start rqlited, wait until it is ready, execute \"CREATE TABLE moving_out(x); \
                        DROP TABLE moving_out\", stop it with SIGTERM and adopt again";
 
-/// Both programs obey this file, and rename it.
+/// A manual override of the membership. Both rqlite and Quorlite apply this file and then rename
+/// it.
 const PEERS: &str = "raft/peers.json";
 
-/// The folder in which the copy is made.
+/// The temporary directory in which the copy is made.
 const SCRATCH: &str = "adopting";
 
 const USAGE: &str = "Usage: quorlited adopt DIR (quorlited help moving explains it)\n";
 
-/// Exit code if rqlite's log or another node may hold writes that the copy lacks.
+/// The exit status if rqlite's log or another node may hold writes that are not in the copy.
 const DOUBTFUL: u8 = 3;
 
-/// Why a directory is not adopted, or no node starts in it.
+/// Why a directory cannot be adopted, or why a node refuses to start in it.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdoptError {
     #[error(
@@ -114,7 +121,8 @@ pub(super) enum AdoptError {
     Io(#[from] io::Error),
 }
 
-/// Fails if a node with these flags could serve other data than rqlite has left in its directory.
+/// Called at startup. Fails if a node with these flags could serve data other than what rqlite has
+/// left in the directory.
 pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
     let directory = &config.folder;
     let (adopted, log) = (Restore::adopted(directory)?, state_of_log(directory)?);
@@ -136,7 +144,8 @@ pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
     Ok(())
 }
 
-/// Runs `quorlited adopt`. Returns the exit code and the text. It is for `quorlited` alone.
+/// Runs `quorlited adopt`. Returns the exit status and the text to print. Only `quorlited` should
+/// call this.
 #[doc(hidden)]
 #[must_use]
 pub fn adopt(arguments: &[OsString]) -> (u8, String) {
@@ -162,7 +171,8 @@ fn adopt_directory(directory: &Path) -> Result<(u8, String), AdoptError> {
     }
     extensions::load_for_client()?;
     let scratch = directory.join(SCRATCH);
-    // A crash may have left it. If it cannot be removed, creating it fails.
+    // A crash may have left the temporary directory. If it cannot be removed, creating it fails
+    // below.
     fs::remove_dir_all(&scratch).ok();
     DirBuilder::new().mode(0o700).create(&scratch).map_err(|why| durable::at(&scratch, &why))?;
     let adopted = copy(directory, &scratch, &log);
@@ -170,11 +180,13 @@ fn adopt_directory(directory: &Path) -> Result<(u8, String), AdoptError> {
     adopted
 }
 
+/// Builds and checks the copy, and stages it for the next start. Returns the exit status and the
+/// report.
 fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), AdoptError> {
     let copy_file = |name: &str| {
         let (from, to) = (directory.join(name), scratch.join(name));
         let source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
-        // `fs::copy` would pass on the mode of a file that is read-only.
+        // Avoid `fs::copy`, which would make the copy read-only if the source is.
         let copied = File::create(&to).and_then(|file| source.copy_to(&file));
         copied.map_err(|why| durable::at(&to, &why))
     };
@@ -205,7 +217,7 @@ fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), Ad
     Ok((if doubts.is_empty() { 0 } else { DOUBTFUL }, report(directory, bytes, &warnings, &doubts)))
 }
 
-/// Whether `database` has the checksum that rqlite noted: CRC-32C, or CRC-32 before version 10.
+/// Whether `database` has the checksum that rqlite recorded: CRC-32C, or CRC-32 before version 10.
 fn has_fingerprint(directory: &Path, database: &Path) -> io::Result<bool> {
     let Some(noted) = read_json(&directory.join(FINGERPRINT)) else { return Ok(false) };
     let (mut new, mut old) = (0, flate2::Crc::new());
@@ -223,7 +235,8 @@ fn read_json(path: &Path) -> Option<Value> {
     serde_json::from_reader(BufReader::new(File::open(path).ok()?)).ok()
 }
 
-/// Fails if rqlited runs, and keeps it from starting until the file is closed.
+/// Locks rqlite's log, so that rqlited cannot start until the returned file is closed. Fails if
+/// rqlited is running.
 fn lock_log(directory: &Path) -> Result<File, AdoptError> {
     let path = directory.join(LOG);
     let file = File::open(&path).map_err(|why| match why.kind() {
@@ -237,7 +250,8 @@ fn lock_log(directory: &Path) -> Result<File, AdoptError> {
     }
 }
 
-/// A text that changes when rqlite writes; `None` if the directory is not rqlite's.
+/// The size and modification time of rqlite's log, which change whenever rqlite writes; `None` if
+/// the directory is not rqlite's.
 fn state_of_log(directory: &Path) -> io::Result<Option<String>> {
     let path = directory.join(LOG);
     match fs::metadata(&path) {
@@ -247,12 +261,13 @@ fn state_of_log(directory: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Whether a Quorlite node has run here. The folder `raft` does not tell, since rqlite has one too.
+/// Whether a Quorlite node has run here. The directory `raft` is no evidence, because rqlite has
+/// one too.
 fn is_used(directory: &Path) -> bool {
     directory.join("identity").exists() || directory.join("db").join(mark::NAME).exists()
 }
 
-/// The last entry of rqlite's newest snapshot, and the number of members at that time.
+/// The index of the last entry in rqlite's newest snapshot, and the number of members at that time.
 fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
     let read = |snapshot: fs::DirEntry| {
         // An unfinished snapshot ends in `.tmp`.
@@ -264,7 +279,8 @@ fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
     folders.flatten().flatten().filter_map(read).max()
 }
 
-/// Why the copy may lack writes that this node has taken.
+/// Why the copy may be missing writes that this node has accepted; `None` if it is known to have
+/// them all.
 fn own_doubt(
     had_wal: bool,
     is_snapshot: bool,
@@ -288,7 +304,7 @@ fn own_doubt(
     })
 }
 
-/// Why another node may have later writes.
+/// Why another node may have later writes; `None` if the cluster had only one node.
 fn cluster_doubt(snapshot: Option<(u64, usize)>) -> Option<String> {
     match snapshot {
         Some((_, 1)) => None,
@@ -305,7 +321,7 @@ fn cluster_doubt(snapshot: Option<(u64, usize)>) -> Option<String> {
     }
 }
 
-/// `doubts` say why the copy may lack writes.
+/// The text that `adopt` prints. `caveats` explain why the copy may be missing writes.
 fn report(directory: &Path, bytes: u64, warnings: &[String], doubts: &[String]) -> String {
     let mut text = format!(
         "A copy of rqlite's database ({bytes} bytes) is ready in {}. rqlite's files are as they \

@@ -1,6 +1,9 @@
-//! Loads the files that the configuration names before startup: certificates, users, backups.
+//! Loads the files that the configuration refers to, such as certificates, users and backup
+//! targets, and builds the TLS setup of both listeners and of outgoing connections.
 //!
-//! Builds the TLS setup of both listeners and of outgoing connections.
+//! This happens before the node starts, so that a mistake in a file fails early.
+//! `Components::check` does the same without starting a node, to test whether a restart would
+//! succeed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,21 +21,23 @@ use crate::node::{Capture, JoinAs};
 use crate::otlp::Collector;
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};
 
-/// The loaded files.
+/// The parts of a server that are built from its configuration files.
 pub(super) struct Components {
     /// Accepts TLS on the HTTP address.
     pub(super) api_tls: Option<Arc<Doorkeeper>>,
     /// Accepts TLS on the Raft address.
     pub(super) node_tls: Option<Arc<Doorkeeper>>,
-    /// A node uses TLS to call others if its own Raft listener does.
+    /// The TLS client for calls to other nodes. It is set if this node's own Raft listener uses
+    /// TLS.
     pub(super) caller: Option<Arc<Caller>>,
-    /// The users, if there is a file of them.
+    /// The users from the file of `-auth`, if there is one.
     pub(super) users: Option<Arc<Users>>,
     /// The client of the discovery service.
     pub(super) discovery: Option<DiscoveryClient>,
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
-    /// The credentials for `/node/cdc`. A node that has some also demands them.
+    /// The credentials for calling `/node/cdc`. A node that has them also requires credentials from
+    /// its callers.
     pub(super) cdc_as: Option<JoinAs>,
     pub(super) backups: StartingBackups,
     pub(super) running_backups: Option<ReloadingBackups>,
@@ -87,13 +92,14 @@ impl Components {
         self.cdc.as_ref().map(|cdc| &cdc.capture)
     }
 
-    /// Follows the users file. Certificates need no polling: handshakes check for changed files.
+    /// Returns a task that reloads the users file when it changes. Certificates need no polling,
+    /// because each handshake checks for changed files.
     pub(super) fn poll_task(&self) -> Option<PollTask> {
         let users = self.users.clone()?;
         Some(Box::new(move || users.reload_if_changed()))
     }
 
-    /// Reads the users, certificates, keys and the file of backups again.
+    /// Reloads the users, certificates, keys and backup configuration.
     pub(super) fn read_again(&self) {
         self.users.iter().for_each(|users| users.read_again());
         self.running_backups.iter().for_each(ReloadingBackups::read_again);
@@ -101,16 +107,17 @@ impl Components {
         self.api_tls.iter().chain(&self.node_tls).for_each(|acceptor| acceptor.reload());
     }
 
-    /// Fails as a start would.
+    /// Loads the files only to find the errors that a real start would report.
     pub(super) fn check(mut config: Config) -> Result<Self, ServerError> {
-        // That one would begin to answer on the network.
+        // Skip LAN discovery, because creating its client would start to answer on the network.
         config.cluster.discovery.take_if(|wanted| wanted.mode == DiscoveryMode::Lan);
         let components = Self::read(&config)?;
         super::restore::check_command(&config).map(|()| components)
     }
 }
 
-/// Builds a user's credentials, and tries them once so that a mistake fails at startup.
+/// Builds the credentials of the user `name`, and evaluates them once so that a mistake fails at
+/// startup.
 fn credentials(
     purpose: &'static str,
     name: Option<String>,
@@ -143,6 +150,8 @@ fn trust(tls: &Tls) -> Trust {
     }
 }
 
+/// Builds a listener's TLS acceptor; `None` if the listener has no certificate. `issued` lists the
+/// certificate files that `init` or `join` has created.
 fn acceptor(
     tls: &Tls,
     issued: Vec<PathBuf>,

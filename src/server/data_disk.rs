@@ -1,11 +1,14 @@
-//! Keeps a node from beginning anew while its disk is away.
+//! Keeps a node from starting with an empty data directory while the disk for that directory is not
+//! mounted.
 
 use std::path::Path;
 
 use super::ServerError;
 use crate::os;
 
-/// A node that began there would be empty and open, and the disk would later hide its writes.
+/// Fails if `dir` is missing or empty, and `/etc/fstab` puts it on an unmounted disk. A node that
+/// started there would have no data and no access control, and mounting the disk later would hide
+/// its writes.
 pub(super) fn refuse_missing_disk(folder: &Path) -> Result<(), ServerError> {
     let is_new = os::fs::read_dir(folder).map_or(true, |mut names| names.next().is_none());
     if is_new && os::is_unmounted(folder) {

@@ -1,4 +1,5 @@
-//! A node inside another program.
+//! [`Server`], the public API for running a node inside another Rust program. The node runs on a
+//! background thread, with the same flags as `quorlited`.
 
 use std::ffi::OsString;
 use std::thread::JoinHandle;
@@ -13,17 +14,19 @@ use crate::os;
 /// A running node. Dropping it stops the node.
 ///
 /// A process runs one node at a time. The node logs through the crate `log`, and catches no signal
-/// but SIGXFSZ. It never restarts the program, so it refuses a takeover or a rejoin while it runs.
+/// but SIGXFSZ. It never restarts the program, so while it runs, it refuses the operations that
+/// need a restart: a takeover (manual failover) and a rejoin.
 ///
-/// The node changes its process as `quorlited` does, and these changes outlast it:
+/// The node changes process-wide state as `quorlited` does, and these changes remain after it
+/// stops:
 ///
 /// * New files are private (umask 077), and the limit on open files is raised.
 /// * Every SQLite connection keeps its temporary files in the data directory, and has smaller
 ///   caches under a small `-memory-max`.
-/// * `-memory-max`, `-query-log` and `-extensions-path` are fixed for later nodes.
+/// * Later nodes must use the same `-memory-max`, `-query-log` and `-extensions-path`.
 ///
-/// The node ends the process if it cannot go on safely: after a failed sync, a failed join, a panic
-/// of its own threads, or a stop that a statement holds up.
+/// The node terminates the process if it cannot continue safely: after a failed sync, a failed
+/// join, a panic in one of its threads, or a shutdown that a running statement blocks.
 pub struct Server {
     url: String,
     stop: Handle,
@@ -41,7 +44,7 @@ impl Server {
     ) -> Result<Self, ServerError> {
         let (config, flags) = parse(arguments.into_iter().map(Into::into).collect())?;
         os::outlive_file_limits().map_err(to_error)?;
-        // With no signal to catch, it only carries the request to stop.
+        // Register no signals. This only carries the request to stop, by being closed.
         let signals = Signals::new([0; 0]).map_err(to_error)?;
         let (stop, on_request) = (signals.handle(), signals.handle());
         let guest = os::Guest::enter(move || on_request.close())
@@ -64,7 +67,7 @@ impl Server {
         &self.url
     }
 
-    /// Stops the node as SIGTERM stops `quorlited`, and waits for that.
+    /// Stops the node as SIGTERM stops `quorlited`, and waits until it has stopped.
     ///
     /// # Errors
     /// Fails if the node has stopped by itself, because `-auto-restore` has found no backup.

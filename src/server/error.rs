@@ -11,7 +11,7 @@ pub(super) fn to_error(error: impl Display) -> ServerError {
     ServerError(error.to_string())
 }
 
-/// Says which step of the start has failed.
+/// Returns an adapter for `map_err` that prefixes an error with the startup step that failed.
 pub(super) fn failed_to<E: Display>(step: impl Display) -> impl Fn(E) -> ServerError {
     move |why| ServerError(format!("failed to {step}: {why}"))
 }

@@ -1,6 +1,24 @@
-//! Runs the server: starts all components, waits for a signal, and stops them in order.
+//! Runs the server: starts all components of a node, waits for a signal, and stops them in order.
 //!
-//! [`Server`] runs a node inside another program. [`run`] gives it the process's signals too.
+//! The program `quorlited` enters through `run_program`. [`Server`] runs a node inside another
+//! program, and [`run`] does the same but also handles the process's signals. All of them end up in
+//! `serve`.
+//!
+//! Startup reads the configured files and binds the listeners first, because those fail most often.
+//! It then fetches any `-auto-restore` backup, and starts the node, the API, the background
+//! services and the backups. At shutdown the node stops last, so that requests, queued writes and
+//! the archive (the log that is uploaded for point-in-time recovery) can finish.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `program`, `embedded` | the entry points of `quorlited` and of the library |
+//! | `components`, `settings`, `addresses` | from the configuration to each component's inputs |
+//! | `data_disk`, `refill`, `restore` | checks and recovery before the node starts |
+//! | `peers`, `socket` | serving the Raft address and the Unix socket |
+//! | `services`, `pending`, `risks` | background threads; reports about the configuration |
+//! | `restart`, `supervisor` | restarting in the same process; systemd notifications |
+//! | `setup`, `adopt` | the commands `init`, `join`, `rekey` and `adopt` |
+//! | `process_flags`, `error` | process-wide flags; the error type |
 
 // This file holds no policy, only the order of startup and shutdown.
 
@@ -64,14 +82,14 @@ pub(crate) use restart::AfterStop;
 /// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The same for requests that other nodes have forwarded. All waits of a stop together must fit
-/// into the 90 seconds that systemd gives it.
+/// Like `GRACE`, for requests that other nodes have forwarded. The sum of all waits during shutdown
+/// must fit into the 90 seconds that systemd allows.
 const FORWARDED_GRACE: Duration = Duration::from_secs(20);
 
-/// How long a finished response may take to leave for another node.
+/// How long a finished response to another node may take to be sent during shutdown.
 const LAST_RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
-/// Runs a node until SIGTERM or SIGINT, and starts the program again if the node asks for that.
+/// Runs a node until SIGTERM or SIGINT, and re-executes the program if the node requests a restart.
 pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
     let mut queued = restart::inherited().map_err(to_error)?;
     match serve(config, flags, Host::Program { queued: &mut queued })? {
@@ -83,20 +101,23 @@ pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(
     }
 }
 
-/// The process around the node.
+/// How the node is run, which determines who handles signals and whether a restart is possible.
 pub(crate) enum Host<'q> {
-    /// It may restart. `queued` has the writes that it has got, and then those that it hands on.
+    /// As `quorlited`, which can restart itself. On entry, `queued` holds the queued writes
+    /// inherited from before the restart. On return, it holds those to pass on.
     Program { queued: &'q mut Vec<api::UnwrittenBatch> },
-    /// Another program, which leaves its signals to the node.
+    /// Inside another program, with the node handling the process's signals.
     Caller,
-    /// Another program, which closes `signals` to stop the node. `listening` gets the node's URL.
+    /// Inside another program, which closes `signals` to stop the node. `listening` receives the
+    /// node's URL once it is serving.
     Library { signals: Signals, listening: oneshot::Sender<String> },
 }
 
+/// The signals, the queued writes, and the channel for the node's URL.
 type HostParts<'q> = (Signals, &'q mut Vec<api::UnwrittenBatch>, Option<oneshot::Sender<String>>);
 
 impl<'q> Host<'q> {
-    /// `none` stands in for the queued writes of a process that never restarts.
+    /// `empty_queue` stands in for the queued writes of a process that never restarts.
     fn into_parts(
         self,
         none: &'q mut Vec<api::UnwrittenBatch>,
@@ -109,6 +130,8 @@ impl<'q> Host<'q> {
     }
 }
 
+/// Runs a node from startup to shutdown, and returns whether the process should then restart.
+/// `given` is the configuration before its wildcard addresses are resolved.
 pub(crate) fn serve(
     given: &Config,
     flags: &FlagValues,
@@ -121,7 +144,8 @@ pub(crate) fn serve(
     let restart = restarter(&signals, may_restart);
     let has_new_flags = may_restart.then(|| restart::watch_flags(given));
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
-    // Files and addresses first: they are the commonest reasons not to start.
+    // Read the files and bind the addresses first, because they are the most common causes of a
+    // failed start.
     let mut components = Components::read(config)?.with_extras(extras)?;
     let pending = PendingSettings::new(config, flags, components.backups.board.clone());
     let (limits, request_limits) = set_up_resources(config, extras, &components)?;
@@ -177,7 +201,7 @@ pub(crate) fn serve(
 
     listening.map(|it| it.send(url(config)));
     let mut end = wait_for_end(&mut signals, &components, &node, has_new_flags.as_ref());
-    // systemd would end a service that says that it stops.
+    // Do not report a restart as stopping, because systemd would then end the service.
     if end == AfterStop::Stop {
         supervisor::stopping(watchdog);
     }
@@ -201,14 +225,16 @@ struct StartedServer {
 }
 
 impl StartedServer {
-    /// Returns the queued writes for the next process. A signal may turn a restart into a stop.
+    /// Stops the components and returns the queued writes for the restarted process. A signal
+    /// meanwhile may change `end` from a restart to a stop.
     fn shut_down(
         mut self,
         api: &api::Api,
         signals: &mut Signals,
         end: &mut AfterStop,
     ) -> Vec<api::UnwrittenBatch> {
-        // The next leader may be stopping too, so this one completes the archive first.
+        // Finish uploading the archive before transferring leadership, because the next leader may
+        // be stopping too.
         drain_archives(self.backups.as_mut(), signals, end);
         if *end == AfterStop::Stop {
             self.node.hand_over();
@@ -250,7 +276,9 @@ fn set_up_resources(
     Ok((limits, request_limits))
 }
 
-/// Waits for lost files. Clients are refused during that wait, so they try another node.
+/// Runs a refill if needed, in which the node fetches lost files from its peers. The client
+/// listener is not bound yet, so clients are refused and try another node. Returns `Some` if the
+/// node must stop or restart instead of starting.
 fn refill(
     config: &Config,
     components: &Components,
@@ -268,7 +296,7 @@ fn bind_for_clients(
 ) -> Result<http::Listener, ServerError> {
     let mut listener =
         bind(config, (&config.http_address, "-http-addr"), limits, components.api_tls.clone())?;
-    // Another node on this machine may have that port.
+    // A failure is not fatal, because another node on this machine may have that port on localhost.
     if SetupFolder::of(&config.folder).is_some()
         && let Err(why) = listener.add_localhost()
     {
@@ -314,8 +342,8 @@ fn start_node(
     Ok(node)
 }
 
-/// Returns the configuration with its final addresses, or `None` if a signal ends the wait for
-/// them.
+/// Checks and prepares the data directory. Returns the configuration with its final addresses, or
+/// `None` if a signal interrupts the wait for them.
 fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, ServerError> {
     for notice in &config.notices {
         log::warn!("{notice}");
@@ -347,7 +375,9 @@ fn catch_signals() -> Result<Signals, ServerError> {
     Ok(signals)
 }
 
-/// Does what must precede a restore. Returns the outcome of a takeover or rejoin, if one was due.
+/// Does the work that must precede a restore: loads extensions, and carries out a takeover (manual
+/// failover) or rejoin that an earlier run has accepted. Returns the outcome of that takeover or
+/// rejoin, if there was one.
 fn prepare_directory(
     config: &Config,
     components: &Components,
@@ -375,7 +405,8 @@ fn confirm_restart(end: AfterStop, signals: &mut Signals) -> AfterStop {
     AfterStop::Stop
 }
 
-/// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
+/// Waits until all writes so far are in the archive. Another SIGINT or SIGTERM ends the wait, and
+/// cancels a restart.
 fn drain_archives(
     backups: Option<&mut backup::Thread>,
     signals: &mut Signals,
@@ -383,7 +414,7 @@ fn drain_archives(
 ) {
     let Some(backups) = backups else { return };
     let mut asked = None;
-    // The archive ends its own wait when nothing moves.
+    // No timeout is needed here, because the archive stops waiting when it makes no progress.
     backups.drain(&mut || {
         supervisor::extend_timeout(&mut asked);
         let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
@@ -396,7 +427,8 @@ fn drain_archives(
 
 /// Blocks until SIGINT or SIGTERM, or until `signals` is closed. Reloads files on SIGHUP.
 ///
-/// Only a process that may restart has `has_new_flags`. There, a close asks for a restart.
+/// `has_new_flags` is `Some` only in a process that may restart. There, closing `signals` requests
+/// a restart, and so does a SIGHUP after the stored flags have changed.
 fn wait_for_end(
     signals: &mut Signals,
     components: &Components,
@@ -405,7 +437,8 @@ fn wait_for_end(
 ) -> AfterStop {
     let after_close = if has_new_flags.is_some() { AfterStop::Restart } else { AfterStop::Stop };
     let has_new_flags = || has_new_flags.is_some_and(|check| check());
-    // `init` sends no signal to a node that does not hold the directory yet.
+    // Check once now, because `quorlited init` sends no SIGHUP to a node that has not yet locked
+    // its data directory.
     if has_new_flags() {
         return AfterStop::Restart;
     }
@@ -432,7 +465,8 @@ fn bind(
     limits: http::Limits,
     acceptor: Option<Arc<Doorkeeper>>,
 ) -> Result<http::Listener, ServerError> {
-    // A box may boot before its router. `init` and `join` have refused a mistyped address.
+    // Allow binding an address that the host does not have yet, because it may boot before its
+    // router. `init` and `join` have already rejected a mistyped address.
     let is_late =
         SetupFolder::of(&config.folder).is_some() && os::network::is_absent(&address.host);
     if is_late {
@@ -459,7 +493,8 @@ fn keep_private(folder: &Path) {
     }
 }
 
-/// A binary without our compile options works, but not as documented.
+/// Warns if SQLite was built without our compile options. Such a binary works, but not as
+/// documented.
 fn check_sqlite() {
     if let Err(missing) = db::connection::check_build() {
         let text = format!(

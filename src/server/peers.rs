@@ -1,10 +1,14 @@
-//! Handles requests on the Raft address.
+//! Serves the Raft address, on which nodes call each other.
 //!
-//! Raft messages go to the transport, and small JSON requests ("questions") go to the node.
-//! Forwarded client requests never get here. Every request needs the cluster's secret, if one is
-//! set. If this node has `-auth`, a membership change also needs a permission. Adding a voter or
-//! replica needs the matching join permission. Removing one needs that permission or `remove`.
-//! The cluster's users alone do not ask for that: nodes without a file have no password to show.
+//! There are three kinds of request. Raft messages go to the transport. Small JSON calls to
+//! `/node/NAME`, called *questions*, are dispatched by `PeerHandler`. Client requests that a
+//! follower has forwarded are passed to the API before they reach that handler.
+//!
+//! Every request needs the cluster's secret, if one is set. If this node has `-auth`, a membership
+//! change also needs a permission: adding a voter or replica needs the matching join permission,
+//! and removing one needs that permission or `remove`. Users that exist only in the replicated
+//! cluster state do not turn this check on, because nodes without a users file have no password to
+//! send.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -35,7 +39,7 @@ const LEAVING_VOTER: &[Permission] = &[Permission::Join, Permission::Remove];
 const LEAVING_REPLICA: &[Permission] =
     &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica, Permission::Remove];
 
-/// Serves other nodes: their own requests and those they forward for clients.
+/// Starts serving the Raft address: other nodes' own requests, and those they forward for clients.
 pub(super) fn serve(
     listener: Listener,
     config: &Config,
@@ -73,9 +77,9 @@ struct PeerHandler {
     neighbours: Arc<node::Neighbours>,
     api: Arc<api::Api>,
     users: Option<Arc<Users>>,
-    /// Whether `/node/cdc` needs a user.
+    /// Whether `/node/cdc` requires authentication.
     guards_cdc: bool,
-    /// The status of backups, and their catalogue.
+    /// The status of backups, and their catalogue (the list of stored backups).
     board: backup::Board,
     local_catalogue: backup::Keeper,
     node: node::Handle,
@@ -103,8 +107,8 @@ impl backup::Peers for BackupPeers {
 /// Headers that browsers send and nodes do not.
 const BROWSER_HEADERS: [&str; 2] = ["Origin", "Sec-Fetch-Site"];
 
-/// Marks each response as coming from the Raft address. Also rejects browsers, because a web site
-/// could make a local browser pose as a node.
+/// Marks each response as coming from the Raft address. It also rejects browsers, because a web
+/// site could make a local browser pose as a node.
 struct RaftPortGuard {
     inner: Gate,
     /// Allowed host names. Checked only for GET and HEAD, where browsers may not identify

@@ -1,4 +1,10 @@
-//! Reports settings that have changed on disk, but are not in effect yet.
+//! Reports settings that have changed on disk but are not yet in effect, so that an operator does
+//! not assume that an edit has been applied.
+//!
+//! Some files are read only at startup. This module compares their digests with those from startup,
+//! logs each change, and lists it in `/status` under `restart_needed`. It does the same for the
+//! *remembered flags*, which `quorlited init` and `join` store in `setup/flags`. Those two commands
+//! also show the result.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,14 +20,14 @@ use crate::config::{Config, FlagValues, remembered};
 use crate::os;
 use crate::text::FileDigest;
 
-/// For each flag without its dash, a message that says what to do.
+/// Maps each pending flag, without its dash, to a message that tells the operator what to do.
 pub(super) type PendingReasons = BTreeMap<String, String>;
 
 pub(super) struct PendingSettings {
-    /// The files that only a start reads, each with its flag and its contents at that time.
+    /// The files that are read only at startup, each with its flag and its digest at that time.
     files: Vec<(&'static str, PathBuf, FileDigest)>,
     folder: PathBuf,
-    /// The remembered flags of this start.
+    /// The remembered flags as they were at startup.
     flags: Option<String>,
     backups: Board,
 }
@@ -34,7 +40,7 @@ impl PendingSettings {
         Arc::new(Self { files, folder, flags, backups })
     }
 
-    /// Applies what needs no restart, and returns what is left.
+    /// Reloads the settings that need no restart, and returns those that are still not in effect.
     pub(super) fn after_reload(&self) -> PendingReasons {
         let mut all = self.changed_files();
         if let Err(why) = self.backups.reload() {
@@ -51,7 +57,8 @@ impl PendingSettings {
         all
     }
 
-    /// Shows the changed files in `/status`, and logs each once.
+    /// Returns a task that keeps the changed files in `/status` up to date, and logs each change
+    /// once.
     pub(super) fn poll_task(self: Arc<Self>, api: &Api) -> PollTask {
         let known = Arc::new(Mutex::new(PendingReasons::new()));
         let shown = Arc::clone(&known);

@@ -1,4 +1,5 @@
-//! Flags that change the whole process for good. A later node in it must have the same values.
+//! Applies flags that permanently change the whole process, such as `-memory-max`. A program that
+//! embeds Quorlite may start several nodes in turn, and the later nodes must use the same values.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -10,7 +11,8 @@ use crate::os;
 /// The value of each flag that has taken effect.
 static INSTALLED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
 
-/// Runs `install` unless it has succeeded before. Fails if that was with another value.
+/// Runs `install` unless it has already succeeded for `flag`. Fails if it did so with a different
+/// value.
 pub(super) fn install_once(
     flag: &'static str,
     value: &dyn Debug,

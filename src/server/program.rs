@@ -1,4 +1,5 @@
-//! The program `quorlited`: parses the arguments, then runs a node or a command.
+//! The entry point of `quorlited`: parses the arguments, then runs a node or a maintenance command
+//! such as `init`, `adopt` or `rescue`.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -15,7 +16,7 @@ use crate::{client, db, inspect, node, os};
 /// Exit code when a part of a log could not be rescued.
 const INCOMPLETE: u8 = 3;
 
-/// Does what this process's command line asks for. It is for `quorlited` alone.
+/// Runs the command line of this process. Only `quorlited` should call this.
 #[doc(hidden)]
 #[must_use]
 pub fn run_program() -> ExitCode {
@@ -31,13 +32,15 @@ pub fn run_program() -> ExitCode {
     }
 }
 
+/// The setup directory (from `init` or `join`) of the data directory in `arguments`, if it has one.
 fn setup_to_start(arguments: &[OsString]) -> Option<SetupFolder> {
     let (_, words) = remembered::split(arguments).ok()??;
     if let [directory] = words.as_slice() { SetupFolder::of(directory.as_ref()) } else { None }
 }
 
 fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
-    // The flags are among those files. If one stays damaged, the start says so.
+    // Repair the setup files before parsing, because one of them holds flags. If a file stays
+    // damaged, startup reports it.
     let warnings = setup.and_then(|setup| setup.restore_damaged().ok()).unwrap_or_default();
     let loss = || setup.and_then(SetupFolder::loss);
     let (parsed, flags) = match restart::command_line() {
@@ -48,7 +51,8 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
     };
     match parsed {
         Parsed::Start(config) => {
-            // The first thread starts before the budget is known.
+            // Configure the allocator now, because the first thread starts before the memory budget
+            // is known.
             os::share_memory_if_little();
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
@@ -92,7 +96,8 @@ fn given_words() -> Vec<String> {
     std::env::args_os().skip(1).map_while(|word| word.into_string().ok()).collect()
 }
 
-/// Follows the first line of a failure with the command line that was probably meant.
+/// If a command has failed and a similar command line is known, replaces all but the first line of
+/// the error with that suggestion.
 fn with_hint((code, text): (u8, String)) -> (u8, String) {
     let words = given_words();
     if code == 0 || words.len() + 1 < std::env::args_os().len() {
@@ -104,7 +109,8 @@ fn with_hint((code, text): (u8, String)) -> (u8, String) {
     (code, hint.map_or_else(|| text.clone(), |hint| format!("{first}\n{hint}\n")))
 }
 
-/// A lone word is a data directory, even if it reads as a command.
+/// Warns if the only argument looks like a command, because it is treated as the name of a data
+/// directory.
 fn warn_of_command() {
     let words = given_words();
     let [word] = words.as_slice() else { return };

@@ -1,4 +1,8 @@
-//! Listens on the Raft address while a starting node takes lost files from its peers.
+//! Runs a *refill* before the node starts: a member that has lost its database or identity fetches
+//! them from its peers (see `node::refill`).
+//!
+//! A peer calls the member's Raft address back before it sends any data, so this module serves that
+//! address in the meantime. All other requests get a 503.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +18,8 @@ use crate::http::{Handler, Listener, Reply, Request};
 use crate::node::{Refill, Settings};
 use crate::transport::{self, Own, SECRET_HEADER};
 
-/// Does a refill if one is needed. A signal ends it, and so does a new address of this box.
+/// Runs a refill if one is needed. Returns `None` if startup can continue. A signal interrupts the
+/// refill with `Stop`, and a change of this host's address interrupts it with `Restart`.
 pub(super) fn run(
     settings: &Settings,
     bind: &dyn Fn() -> Result<Listener, ServerError>,

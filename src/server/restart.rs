@@ -1,4 +1,10 @@
-//! Starts the program again in the same process, so that a supervisor sees no end.
+//! Restarts `quorlited` with `exec`, so that a supervisor such as systemd does not see the process
+//! exit.
+//!
+//! Some changes take effect only at startup: a takeover (manual failover), a rejoin, new keys, a
+//! new address, or changed *remembered flags* (those that `init` and `join` store in
+//! `setup/flags`). `restart_error` lets callers check in advance that the node would start again.
+//! Queued writes that are still unwritten pass to the new program through its stdin.
 
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -16,27 +22,30 @@ use crate::node::{Handle, ProcessHooks, StartError};
 use crate::os;
 use crate::os::fs::{self, File};
 
-/// The running program, even if an upgrade has removed its file. The process is then named `exe`.
+/// The running executable, even if an upgrade has removed its file. It is only a fallback, because
+/// a process started from this path is named `exe`.
 const RUNNING: &str = "/proc/self/exe";
 
-/// The file that takes queued writes to the next process, as its standard input. It lies in memory,
-/// because the writes come with their passwords.
+/// The name of the memfd that carries queued writes to the restarted program, as its stdin. The
+/// file is in memory because the writes include their users' passwords.
 const QUEUE: &str = "quorlite-queue";
 
-/// What follows the node's stop.
+/// What the process does after the node has stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AfterStop {
     Stop,
-    /// A start has work to do: a takeover, a rejoin, or joining another cluster.
+    /// Start again, because there is work that only startup can do, such as a takeover, a rejoin or
+    /// joining another cluster.
     Restart,
 }
 
-/// Parses the command line, with the flags that its data directory remembers.
+/// Parses the command line, together with the remembered flags of its data directory.
 pub(super) fn command_line() -> Result<(Parsed, FlagValues), Failure> {
     config::parse(&remembered::expand(std::env::args_os().skip(1).collect())?)
 }
 
-/// Returns a test of whether the remembered flags have changed, and allow a start.
+/// Returns a function that checks whether the remembered flags have changed and the node could
+/// start with them.
 pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
     let (folder, started) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
     move || {
@@ -52,7 +61,8 @@ pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
     }
 }
 
-/// Describes this process to its node. `stop` ends the wait for signals.
+/// Builds the hooks through which the node can restart this process. `stop` ends the wait for
+/// signals, and `outcome` is the result of a takeover or rejoin during this startup.
 pub(super) fn process(
     node: &Handle,
     backups: Board,
@@ -68,7 +78,8 @@ pub(super) fn process(
     ProcessHooks { restart, report, restart_error, lacking_flags, outcome }
 }
 
-/// Reads the files that a start reads. The running node may have outlived a mistake in them.
+/// Loads the files that startup reads, and returns the error that a restart would fail with, if
+/// any. A mistake may have been introduced since the running node read them.
 fn restart_error() -> Option<String> {
     let read = command_line().and_then(|(parsed, flags)| Ok((parsed, ExtraConfig::new(&flags)?)));
     let (config, extras) = match read {
@@ -82,7 +93,7 @@ fn restart_error() -> Option<String> {
     checked.err().map(|why| why.0)
 }
 
-/// Returns the queued writes that the process before has handed on.
+/// Returns the queued writes that were passed on from before a restart, if any.
 pub(super) fn inherited() -> io::Result<Vec<UnwrittenBatch>> {
     let input = fs::read_link("/proc/self/fd/0").unwrap_or_default();
     if input.as_os_str() != format!("/memfd:{QUEUE} (deleted)").as_str() {
@@ -101,7 +112,7 @@ fn pass_queue(queued: &[UnwrittenBatch]) -> io::Result<()> {
     Ok(rustix::stdio::dup2_stdin(file)?)
 }
 
-/// Returns only if it fails.
+/// Replaces this process with a new run of the program. Returns only on failure.
 pub(super) fn exec_self(queued: &[UnwrittenBatch]) -> ServerError {
     if !queued.is_empty() {
         pass_queue(queued)

@@ -1,4 +1,8 @@
-//! Fetches the `-auto-restore` backup before the node starts.
+//! Runs `-auto-restore` as part of startup.
+//!
+//! `begin` fetches the backup before the node starts, on a separate thread so that a signal can
+//! cancel a long download. `install` loads the backup once the node runs, and `end` collects the
+//! result at shutdown.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use crate::{os, restore};
 /// Interval between checks for signals.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// Follows advice that is worded for a file.
+/// Appended to advice that is worded for a configuration file, if the user has given a URL instead.
 const URL_FIELDS: &str = "A URL takes fields as parameters, such as ?identity_file=FILE. ";
 
 /// Fails if the restore would run the command that stores the backups.
@@ -86,7 +90,7 @@ pub(super) fn joins(config: &Config) -> bool {
     !config.cluster.join.is_empty() || config.cluster.discovery.is_some()
 }
 
-/// Ends the restore. Fails if the node was stopped for lack of its backup.
+/// Ends the restore. Fails if the node was stopped because its backup was not available.
 pub(super) fn end(installing: Option<Installing>) -> Result<(), ServerError> {
     installing.and_then(Installing::end).map_or(Ok(()), |why| Err(failed(why)))
 }

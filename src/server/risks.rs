@@ -1,4 +1,6 @@
-//! The findings about a box's own flags and files. The start also logs most of them.
+//! Produces *findings* (reports of a problem, with its fix) about this node's own flags and files:
+//! an unprotected Raft address, a data directory that others can read, certificate problems, and
+//! overridden flags. Most are also logged at startup.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -11,6 +13,7 @@ use crate::findings::{self, Finding, FindingKind};
 use crate::os::{self, fs};
 use crate::util::advice::{absolute, advice};
 
+/// Returns a function that lists the current findings. The API calls it on demand.
 pub(super) fn source(config: &Config, components: &Components) -> FindingSource {
     let (mut of_flags, folder) = (overridden_flags(&config.folder), config.folder.clone());
     of_flags.extend(open_raft(config));
@@ -29,6 +32,7 @@ pub(super) fn source(config: &Config, components: &Components) -> FindingSource 
     })
 }
 
+/// Reports each flag in `setup/flags` that the command line overrides.
 fn overridden_flags(folder: &Path) -> Vec<Finding> {
     let Some(flags) = SetupFolder::flags_in(folder) else { return Vec::new() };
     let (given, mut all) = (Vec::from_iter(std::env::args_os().skip(1)), Vec::new());
@@ -40,6 +44,8 @@ fn overridden_flags(folder: &Path) -> Vec<Finding> {
     all
 }
 
+/// Reports a Raft address that is reachable from other hosts without a secret or a client
+/// certificate.
 fn open_raft(config: &Config) -> Option<Finding> {
     let (address, tls) = (&config.raft_address, &config.node_tls);
     if address.is_loopback() || tls.identity.is_some() && tls.verifies_clients {

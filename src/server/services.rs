@@ -1,7 +1,9 @@
-//! Starts the threads beside the node, and adds their sections to `/status`.
+//! Starts the background threads that run alongside the node, such as change data capture (CDC) and
+//! the metrics push, and adds their sections to `/status`.
 //!
-//! One thread polls files with `stat` only, so an idle server writes nothing. The callbacks handle
-//! invalid files themselves.
+//! One more thread runs all `PollTask`s once a second, mostly to detect changed files. It polls
+//! files with `stat` only, so an idle server writes nothing. Each task handles invalid files
+//! itself.
 
 use std::io;
 use std::sync::{Arc, Once};
@@ -29,7 +31,8 @@ pub(super) struct BackgroundServices {
     _differences: Worker,
     cdc: Arc<CdcService>,
     _extensions: Option<ExtensionMonitor>,
-    /// It stops last, so that its last push counts the work of the others.
+    /// Declared last, so that it stops last and its final push includes the work of the other
+    /// threads.
     _metrics: Option<MetricsPusher>,
 }
 
@@ -114,7 +117,7 @@ fn push_metrics(
 /// Checks whether something has changed, and acts on it.
 pub(super) type PollTask = Box<dyn Fn() + Send>;
 
-/// Starts the thread that polls.
+/// Starts the thread that runs all tasks every `POLL_EVERY`.
 pub(super) fn poll(all: Vec<PollTask>) -> io::Result<Worker> {
     Worker::spawn("files", Duration::MAX, move |sleeper| {
         while sleeper.sleep(POLL_EVERY) {

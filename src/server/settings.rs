@@ -1,6 +1,8 @@
-//! Derives each component's settings from the configuration.
+//! Translates the parsed command line (`Config`) into the settings of each component: the node, the
+//! API and the two listeners.
 //!
-//! Sets the memory budget before the node opens its database.
+//! It also computes and installs the process-wide memory budget, which must happen before the node
+//! opens its database.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,14 +22,14 @@ use crate::{api, db, duration, http, node, os, transport};
 
 const MIB: u64 = 1 << 20;
 
-/// The pages in the largest cache, which is that of the write connection.
+/// The number of pages in the largest SQLite page cache, which is that of the write connection.
 const CACHE_PAGES: usize = 1024;
 
-/// Fewer pages would not hold the upper levels of a few tables.
+/// The smallest page cache. Fewer pages would not hold the upper b-tree levels of a few tables.
 const CACHE_PAGES_MIN: usize = 32;
 
-/// The largest block that malloc reuses under a small budget. Larger ones leave gaps in the heap,
-/// which stay resident and which no share of the budget covers.
+/// The largest block that malloc reuses under a small budget. Larger blocks would leave gaps in the
+/// heap, which stay resident and which the budget does not account for.
 const SMALL_REUSED_BYTES: i32 = 256 << 10;
 
 pub(super) fn node(config: &Config, components: &Components, restores: bool) -> node::Settings {
@@ -66,7 +68,8 @@ const FILES_PER_READER: usize = 3;
 /// File descriptors reserved for the log, database, backups and connections to other nodes.
 const FILES_OF_OUR_OWN: usize = 256;
 
-/// Headers that every client may send, however small the budget. Each connection can hold them.
+/// The size of headers that every client may send, however small the budget. Each connection's
+/// share of memory can hold this much.
 const HEADERS_BYTES_MIN: usize = 16 << 10;
 
 /// Limits of the client listener, given the open-file limit. Writes fail without free descriptors,
@@ -176,11 +179,13 @@ pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
     }
 }
 
-/// The host names accepted on the Raft address.
+/// The values of the `Host` header that are accepted on the Raft address.
 pub(super) fn hosts_of_nodes(config: &Config) -> api::Hosts {
     if config.node_tls.identity.is_some() { api::Hosts::all() } else { names(config) }
 }
 
+/// The host names by which this node may be addressed, according to its flags and the machine's
+/// name.
 fn names(config: &Config) -> api::Hosts {
     let Config { http_address, http_advertised, raft_address, raft_advertised, .. } = config;
     let own = [http_address, http_advertised, raft_address, raft_advertised];
@@ -208,7 +213,7 @@ fn store(config: &Config) -> BTreeMap<&'static str, Value> {
     .into()
 }
 
-/// Installs the budget. Fails if the node cannot keep the one that was asked for.
+/// Installs the memory budget. Fails if `-memory-max` is less than this node needs.
 pub(super) fn install_budget(
     config: &Config,
     extras: &ExtraConfig,

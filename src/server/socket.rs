@@ -1,4 +1,8 @@
-//! `-http-socket`: the API on a Unix socket. The file's mode and its folder decide who may connect.
+//! Serves the HTTP API on a Unix socket, for `-http-socket`.
+//!
+//! The permissions of the socket file and its directory decide who may connect. With
+//! `-http-socket-user`, a client that sends no credentials acts as that user: the handler adds a
+//! *voucher*, an internal `Authorization` value that stands for the user.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
@@ -17,7 +21,7 @@ use crate::http::{self, Handler, Reply, Request};
 use crate::os::fs::{self, Permissions};
 use crate::util::advice::advice;
 
-/// A socket that serves. Its file goes with it.
+/// The server on the socket. Dropping it removes the socket file and stops the server.
 pub(super) struct UnixSocketServer {
     path: PathBuf,
     server: Option<http::Server>,
@@ -25,18 +29,20 @@ pub(super) struct UnixSocketServer {
 
 struct UnixSocketHandler {
     api: Arc<Api>,
-    /// The user of clients that do not log in.
+    /// The user for clients that send no credentials.
     user: Option<String>,
 }
 
 impl Handler for UnixSocketHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
-        // No web page can reach this socket, and its clients make a host's name up.
+        // Skip the host name check: no web page can reach this socket, and its clients send an
+        // arbitrary name.
         request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("Host"));
         if request.headers_named("Authorization").any(Credentials::is_voucher) {
             return self.api.answer(request);
         }
-        // libSQL's clients send an empty token.
+        // Parse the header rather than test for its absence, because libSQL's clients send an empty
+        // token.
         if Credentials::read(request.headers_named("Authorization")) == Credentials::None
             && let Some(voucher) = self.user.as_ref().and_then(|it| self.api.all_users.voucher(it))
         {
@@ -59,7 +65,7 @@ impl UnixSocketServer {
         user.iter().try_for_each(|name| check_user(name, users, &config.folder))?;
         let failed = &failed_to(format!("listen on {}", path.display()));
         remove_stale(path).map_err(failed)?;
-        // The umask keeps everybody out until the mode is set.
+        // The umask keeps other users out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;
         fs::set_permissions(path, Permissions::from_mode(*mode)).map_err(failed)?;
         let server = listener.start(
@@ -72,7 +78,7 @@ impl UnixSocketServer {
 
 impl Drop for UnixSocketServer {
     fn drop(&mut self) {
-        // The next start removes what stays.
+        // If this fails, the next start removes the stale socket.
         fs::remove_file(&self.path).ok();
         if let Some(server) = self.server.take() {
             server.shutdown(GRACE);
@@ -80,7 +86,8 @@ impl Drop for UnixSocketServer {
     }
 }
 
-/// Fails as a start would, but leaves the socket alone: this node may be listening there.
+/// Reports the errors that startup would, without touching the socket, because this node may be
+/// listening on it.
 pub(super) fn check(
     extras: &ExtraConfig,
     users: Option<&Arc<Users>>,
@@ -92,7 +99,8 @@ pub(super) fn check(
     checked.map(drop).map_err(failed_to(format!("listen on {}", path.display())))
 }
 
-/// A user that a command has removed does not stop the node. Its clients then have to log in.
+/// Checks that the user of `-http-socket-user` is known. A user that was removed by a command still
+/// passes, so that the node can start; its clients then have to log in.
 fn check_user(name: &str, users: Option<&Arc<Users>>, folder: &Path) -> Result<(), ServerError> {
     let state = Mark::read(&folder.join("db")).ok().map(|it| it.standing.cluster_state());
     if name != EVERYBODY && state.is_some_and(|state| state.get::<ClusterUser>(name).is_some()) {
@@ -109,7 +117,7 @@ fn check_user(name: &str, users: Option<&Arc<Users>>, folder: &Path) -> Result<(
     Ok(())
 }
 
-/// Whether there is a socket. Fails if there is something else.
+/// Whether a socket exists at `path`. Fails if another kind of file does.
 fn exists(path: &Path) -> io::Result<bool> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(false) };
     let other = || io::Error::other("it exists and is no socket: name another path");

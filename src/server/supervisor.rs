@@ -1,6 +1,8 @@
-//! Sends systemd notifications: ready, watchdog, stopping, and the need for more time.
+//! Sends notifications to systemd: ready, watchdog, stopping, and requests for more time.
 //!
-//! Does nothing unless the environment names a notification socket, and the process is ours.
+//! The watchdog is fed only while the node's consensus and writer threads respond, so that systemd
+//! restarts a node that hangs. Nothing is sent unless `NOTIFY_SOCKET` is set, or if the node is
+//! embedded in another program through `Server`.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,10 +22,11 @@ const CHECKS_PER_DEADLINE: u32 = 4;
 /// The check interval divided by this is the time that each thread has to respond.
 const WAITS_PER_CHECK: u32 = 3;
 
-/// The time that a waiting node asks for. It covers the rest of a stop, as the unit's timeout does.
+/// The extra time that a waiting node requests. Like the unit's own timeout, it covers the rest of
+/// a shutdown.
 const MORE_MICROSECONDS: u32 = 90_000_000;
 
-/// A waiting node asks again after this long.
+/// A waiting node repeats its request after this long.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Reports readiness, and starts the watchdog thread if the supervisor asks for it.
@@ -65,7 +68,7 @@ pub(super) fn notify_status(line: &str) {
     notify(&[NotifyState::Status(line)]);
 }
 
-/// Puts off the supervisor's stop timeout, unless it was `asked` a moment ago.
+/// Extends the supervisor's stop timeout, unless the last extension was very recent.
 pub(super) fn extend_timeout(asked: &mut Option<Instant>) {
     if asked.is_none_or(|then| then.elapsed() >= ASK_EVERY) {
         *asked = Some(Instant::now());
@@ -73,7 +76,8 @@ pub(super) fn extend_timeout(asked: &mut Option<Instant>) {
     }
 }
 
-/// Runs long work before the node starts. After a restart in place, the watchdog is armed already.
+/// Runs long `work` before the node starts, and feeds the watchdog meanwhile. After a restart in
+/// the same process, the watchdog is already armed.
 pub(super) fn with_watchdog<T>(work: impl FnOnce() -> T) -> T {
     let _keepalive = watchdog(|_| notify(&[NotifyState::Watchdog]));
     work()
@@ -95,7 +99,8 @@ fn notify(what: &[NotifyState<'_>]) {
     }
 }
 
-/// `sd_notify::notify` takes the name of an abstract socket, `@name`, for a path.
+/// Sends the notification by hand, because `sd_notify::notify` mistakes the name of an abstract
+/// socket, `@name`, for a path.
 fn send(what: &[NotifyState<'_>]) -> io::Result<()> {
     if Guest::is_present() {
         return Ok(());

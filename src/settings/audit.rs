@@ -1,8 +1,10 @@
-//! Describes the change of a record for the log. It shows only values that cannot be secrets.
+//! Describes a change to a record of the cluster state (a user, backup target or setting) for the
+//! server's log output. A description shows only values that cannot be secrets.
 
 use serde_json::{Map, Value};
 
-/// A phrase such as `changed the user "app": password`. `None` for the cluster's own bookkeeping.
+/// Returns a phrase such as `changed the user "app": password`, or `None` for internal records such
+/// as locks.
 pub(super) fn describe(key: &str, old: &Value, new: &Value) -> Option<String> {
     let (kind, name) = key.split_once('/')?;
     let noun = match kind {
@@ -24,7 +26,8 @@ pub(super) fn describe(key: &str, old: &Value, new: &Value) -> Option<String> {
     }
     let perms = || format!("perms={}", new["perms"]);
     if is_absent(old) {
-        // A user of a box's file gets a record with the first change, so "added" could be wrong.
+        // A user from a host's users file gets a record only when first changed, so "added" could
+        // be wrong.
         let more = if kind == "user" { format!(": {}", perms()) } else { String::new() };
         return Some(format!("given the cluster the {noun} {name:?}{more}"));
     }

@@ -1,4 +1,8 @@
-//! The call `settings` between members, before and after a change of the cluster's settings.
+//! The requests and responses of the node-to-node call `settings`.
+//!
+//! Before a member changes the cluster's users or settings, it uses this call to learn how the
+//! change would affect the other members. Afterwards, it uses the call to wait until they have
+//! applied the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,42 +11,46 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum SettingsQuestion {
-    /// Gets a [`TicketAnswer`].
+    /// Checks whether the request that this ticket identifies came from a client on the member's
+    /// host. The response is a [`TicketAnswer`].
     Ticket { ticket: String },
-    /// The digests of a node that rejoins. Gets a [`RecordsAnswer`].
+    /// Compares the record digests of a rejoining node with the member's. The response is a
+    /// [`RecordsAnswer`].
     Records { records: BTreeMap<String, String> },
-    /// The name of a setting. Gets a [`ValueAnswer`].
+    /// Requests the value of the setting with this name. The response is a [`ValueAnswer`].
     Value { value: String },
-    /// Gets a [`UserAnswer`].
+    /// Requests what the member knows about this user. The response is a [`UserAnswer`].
     User { user: String },
-    /// Gets `{}`, once the member has applied this version of the state.
+    /// Waits for the member to apply this version of the cluster state. The response is `{}`.
     Version { version: u64 },
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TicketAnswer {
-    /// Whether a client on the member's box waits for that request.
+    /// Whether a client on the member's host is waiting for the request with that ticket.
     pub(crate) is_own: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RecordsAnswer {
-    /// The names of the records that the member has otherwise.
+    /// The names of the records that differ on the member.
     pub(crate) differ: BTreeSet<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ValueAnswer {
-    /// What counts on the member, without secrets.
+    /// The value in effect on the member, without secrets.
     pub(crate) value: Option<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct UserAnswer {
+    /// Whether the user exists on the member.
     pub(crate) knows: bool,
+    /// Whether the member joins the cluster as this user.
     pub(crate) joins_as: bool,
-    /// Whether the member needs no password at all.
+    /// Whether the member requires no authentication at all.
     pub(crate) is_open: bool,
 }
 

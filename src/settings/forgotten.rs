@@ -1,4 +1,6 @@
-//! The record that makes all members forget their local past, also those that are off now.
+//! The record in the replicated cluster state that makes all members discard their undo logs (the
+//! old page versions kept for time travel) up to an entry. Because the record persists, it also
+//! reaches members that are currently down.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +8,7 @@ use super::state::{ClusterState, Record};
 
 const NAME: &str = "forgotten";
 
-/// No member keeps what this entry or an earlier one has replaced.
+/// No member may keep data that this entry or an earlier entry has overwritten.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ForgottenPast {
     entry: u64,
@@ -17,7 +19,7 @@ impl Record for ForgottenPast {
 }
 
 impl ForgottenPast {
-    /// 0 if nothing was ever forgotten.
+    /// Returns the index of the cutoff entry, or 0 if no cutoff was ever set.
     pub(crate) fn entry_in(state: &ClusterState) -> u64 {
         state.get::<Self>(NAME).map_or(0, |it| it.entry)
     }

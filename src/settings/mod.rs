@@ -1,8 +1,20 @@
-//! What belongs to the cluster and is not data: users, backup targets, named settings and locks.
+//! The *cluster state*: everything that belongs to the cluster but is not in the database, namely
+//! users, backup targets, named settings and locks.
 //!
-//! Together these records are the *cluster state*. A change is one entry of the log. The mark and
-//! each snapshot hold the whole state. A load leaves it alone. Only an encrypted target has a copy.
+//! The state is a map of records, which Raft replicates so that all members agree on it. Each
+//! change is one log entry. The checkpoint record (`Mark`) and each snapshot hold the whole state.
+//! Loading a database file leaves the state unchanged. The state contains secrets, so only an
+//! encrypted backup target receives a copy.
+//!
 //! This module does no I/O. Each kind of [`Record`] is defined where it is used.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `state` | the map of records, and a change to it |
+//! | `named` | the table of named settings, and how their values combine with flags |
+//! | `forgotten` | the record that makes all members discard their undo logs |
+//! | `audit` | descriptions of changes for the server's log |
+//! | `routes`, `calls` | the JSON of the HTTP routes and of the calls between members |
 
 mod audit;
 pub(crate) mod calls;

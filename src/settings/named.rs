@@ -1,7 +1,14 @@
-//! The table of named settings, and how the cluster's values combine with a box's flags.
+//! The table of named settings, and the rules that combine the cluster's values with a host's
+//! flags.
 //!
-//! The first of these counts: a value that a command has set, the box's flag, a value that `init`
-//! has taken from the first box, the default. The first box itself skips the third.
+//! A named setting can be stored in the replicated cluster state, and most can also be given as a
+//! flag on each host. The first of these that exists is in effect:
+//!
+//! 1. A value that a command has set for the cluster.
+//! 2. The host's flag.
+//! 3. A value that `init` has copied from the founder, the host that created the cluster. The
+//!    founder itself skips this step.
+//! 4. The default.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +21,7 @@ use crate::duration::{self, Span};
 use crate::size;
 use crate::util::advice::advice;
 
-/// The value of [`Setting::CDC`] without an endpoint.
+/// The value of [`Setting::CDC`] when no endpoint is configured.
 pub(crate) const CDC_OFF: &str = "off";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +37,13 @@ enum SettingKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
-    /// It is also the name of its flag, if it has one.
+    /// The setting's name, which is also the name of its flag if it has one.
     pub(crate) name: &'static str,
     kind: SettingKind,
     default: &'static str,
 }
 
-/// Defines a constant for each setting, and the list of all.
+/// Defines a constant for each setting, and the list `Setting::ALL`.
 macro_rules! settings {
     ($($constant:ident = $name:literal, $kind:ident, $default:expr;)*) => {
         impl Setting {
@@ -67,7 +74,8 @@ settings! {
     IDLE_TIMEOUT = "tx-idle-timeout", Time, "10m";
 }
 
-/// It quotes nothing that was given, because that may be a secret in the wrong place.
+/// Why a name or value was rejected. The message never quotes the input, because that may be a
+/// misplaced secret.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingError {
     #[error(
@@ -93,7 +101,7 @@ impl Setting {
         }
     }
 
-    /// Returns the one form in which a value is stored and compared.
+    /// Validates a value, and returns the canonical form in which it is stored and compared.
     pub(crate) fn parse(self, given: &Value) -> Result<Value, SettingError> {
         let text = given.as_str().map_or_else(|| given.to_string(), str::to_owned);
         let (value, wanted) = match self.kind {
@@ -137,7 +145,8 @@ fn switch(text: &str) -> Option<bool> {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterValue {
     pub(crate) value: Value,
-    /// Nobody has asked for it to replace the flags, so a changed flag keeps working.
+    /// Whether `init` copied the value. Such a value does not override flags, because no user has
+    /// asked for that, so changing a flag still has an effect.
     pub(crate) is_from_init: bool,
 }
 
@@ -151,11 +160,11 @@ pub(crate) type NamedValues = BTreeMap<String, Value>;
 /// The named settings on one node.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct SettingValues {
-    /// The flags that this box was given.
+    /// The flags that were given on this host.
     pub(crate) flags: NamedValues,
-    /// Whether this is the box of `init`.
+    /// Whether this is the host on which `init` created the cluster.
     pub(crate) is_founder: bool,
-    /// The cluster's values that count on this box.
+    /// The cluster's values that apply on this host.
     cluster: NamedValues,
 }
 
@@ -199,17 +208,19 @@ impl SettingValues {
         self.get(setting) == true
     }
 
-    /// `None` stands for zero.
+    /// Returns the value of a duration setting, or `None` if it is zero.
     pub(crate) fn time(&self, setting: Setting) -> Option<Duration> {
         self.get(setting).as_str()?.parse::<Span>().ok()?.if_positive()
     }
 
-    /// The cluster's time, or else `own`, which a user of the library sets without a flag.
+    /// Returns the cluster's duration if there is one, and otherwise `fallback`, which a user of
+    /// the library can set without a flag.
     pub(crate) fn time_or(&self, setting: Setting, own: Option<Duration>) -> Option<Duration> {
         if self.of_cluster(setting).is_some() { self.time(setting) } else { own }
     }
 
-    /// The flags that the cluster's values replace, each with a sentence that says so.
+    /// Returns the name of each flag that a different cluster value overrides, with a warning
+    /// message.
     pub(crate) fn overridden(&self) -> impl Iterator<Item = (String, String)> {
         let differs = |(name, own): &(&String, &Value)| {
             self.cluster.get(*name).is_some_and(|value| value != *own)

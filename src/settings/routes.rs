@@ -1,4 +1,5 @@
-//! The requests and responses of `/settings`, `/users` and the routes below them.
+//! The JSON requests and responses of the HTTP routes `/settings` and `/users`, and of the routes
+//! below them. The server and the command-line client share these types.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -10,14 +11,14 @@ pub(crate) struct ValueRequest {
     pub(crate) name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<Value>,
-    /// Ends CDC even if events wait.
+    /// Turns off change data capture even if undelivered events remain.
     #[serde(default)]
     pub(crate) force: bool,
     #[serde(default)]
     pub(crate) allow_cleartext: bool,
 }
 
-/// The response of `/settings`. After a change, it has only that setting.
+/// The response of `/settings`. After a change, it lists only the changed setting.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SettingList {
     pub(crate) settings: Vec<ListedSetting>,
@@ -28,31 +29,33 @@ pub(crate) struct SettingList {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedSetting {
     pub(crate) name: String,
-    /// Without its secrets.
+    /// The value, with secrets removed.
     pub(crate) value: Value,
     pub(crate) source: String,
 }
 
-/// The request of `/settings/import`.
+/// The request of `/settings/import`, which copies one node's local users, backup targets and
+/// settings into the cluster state.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ImportRequest<Files> {
-    /// The id of the called node. Where the members differ, it shows that the caller has chosen.
+    /// The id of the called node. If the members' configurations differ, the id is required, to
+    /// confirm that the caller has chosen this node's.
     pub(crate) node: Option<String>,
     pub(crate) dry_run: bool,
-    /// Takes a target in even if a voter cannot use it.
+    /// Imports a backup target even if a voter cannot use it.
     pub(crate) force: bool,
     pub(crate) allow_cleartext: bool,
-    /// The called node adds this.
+    /// The node's local configuration. The called node fills this in, not the client.
     pub(crate) files: Option<Files>,
 }
 
-/// Its response.
+/// The response of `/settings/import`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ImportReport {
     pub(crate) node: String,
     pub(crate) changes: Vec<ImportedRecord>,
-    /// A sentence for each difference between the members that is or may be.
+    /// One sentence for each actual or possible difference between the members.
     pub(crate) differences: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
@@ -64,7 +67,7 @@ pub(crate) struct ImportedRecord {
     pub(crate) name: String,
     pub(crate) value: Value,
     pub(crate) result: String,
-    /// Says that the cluster keeps another one.
+    /// Set to an explanation if the cluster keeps a different record of that name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) conflict: Option<String>,
 }
@@ -72,7 +75,7 @@ pub(crate) struct ImportedRecord {
 /// The response of `/settings/restore`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RestoredSettings {
-    /// They are this cluster's own, so nothing changes.
+    /// Whether the restored settings came from this same cluster, in which case nothing changes.
     pub(crate) is_own: bool,
     pub(crate) changes: Vec<String>,
 }
@@ -81,7 +84,7 @@ pub(crate) struct RestoredSettings {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct UserList {
     pub(crate) users: Vec<ListedUser>,
-    /// The names that the cluster has removed, whatever a box's file says.
+    /// The users that the cluster has removed, even if a host's users file still lists them.
     #[serde(default)]
     pub(crate) removed: Vec<String>,
 }
@@ -94,7 +97,8 @@ pub(crate) struct ListedUser {
     pub(crate) source: String,
 }
 
-/// The request that changes a user. A route refuses the fields of other routes, even if empty.
+/// The request that changes a user. All user routes share this type, and each rejects the fields of
+/// the other routes, even if they are empty.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct UserRequest {
@@ -113,7 +117,8 @@ pub(crate) struct UserRequest {
     pub(crate) allow_cleartext: bool,
 }
 
-/// Its response. It has a secret only if the server has made one.
+/// The response to a `UserRequest`. It contains a password or token only if the server generated
+/// it.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ChangedUser {

@@ -1,6 +1,13 @@
-//! The cluster state, and a change of it.
+//! The cluster state (the replicated map of users, backup targets, named settings and locks), and
+//! changes to it.
 //!
-//! Both are JSON. In a change, `null` removes a record. Records of an unknown kind are kept.
+//! A caller edits a copy of the state, and computes a `StateChange` with the records that differ.
+//! The change becomes a log entry, which every node applies. Each change carries the versions that
+//! it leads to, so that the writer can detect a change that was based on an outdated state. Locks
+//! change often, so all other records, the *settings*, have a separate version.
+//!
+//! Both the state and a change are JSON. In a change, `null` removes a record. Records of an
+//! unknown kind are kept.
 //!
 //! ```json
 //! {"version":7,"settings_version":2,"records":{"lock/nightly":{...},"user/app":{...}}}
@@ -20,15 +27,18 @@ use crate::raft::EntryId;
 use crate::util::hex;
 use crate::util::injected_bug::{InjectedBug, planted};
 
-/// Each checkpoint writes the whole state. This holds about a thousand users or locks.
+/// The size limit of the encoded state, which each checkpoint writes in full. It fits about a
+/// thousand users or locks.
 pub(crate) const STATE_BYTES_MAX: usize = 256 << 10;
 
 /// The kinds that change every few seconds. All other records are *settings*.
 pub(crate) const LOCK_KINDS: [&str; 2] = ["lock", "locks"];
 
-/// A kind of record. A field that a later release adds needs a default.
+/// A kind of record. A field that a later release adds needs a default, so that old records still
+/// parse.
 pub(crate) trait Record: Serialize + DeserializeOwned {
-    /// It is stored, so it never changes. It has no slash.
+    /// The prefix of the records' keys. It is stored, so it must never change. It contains no
+    /// slash.
     const KIND: &'static str;
 }
 
@@ -37,7 +47,7 @@ pub(crate) trait Record: Serialize + DeserializeOwned {
 pub(crate) struct ClusterState {
     /// The number of changes so far.
     version: u64,
-    /// How many of them have changed a setting.
+    /// The number of changes that affected a setting.
     settings_version: u64,
     records: BTreeMap<String, Value>,
 }
@@ -45,7 +55,7 @@ pub(crate) struct ClusterState {
 /// The payload of an entry that changes the state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StateChange {
-    /// The versions that it leads to.
+    /// The versions of the state after the change.
     version: u64,
     settings_version: u64,
     records: BTreeMap<String, Value>,
@@ -56,7 +66,7 @@ impl ClusterState {
         self.version
     }
 
-    /// Unlike [`Self::version`], it ignores the locks.
+    /// Like [`Self::version`], but does not count changes that affect only locks.
     pub(crate) fn settings_version(&self) -> u64 {
         self.settings_version
     }
@@ -65,7 +75,8 @@ impl ClusterState {
         self.records.keys().any(|key| is_setting(key))
     }
 
-    /// Whether it has had a change. From then on, all members understand it.
+    /// Whether the state has ever been changed. From the first change on, all members support the
+    /// cluster state.
     pub(crate) fn has_begun(&self) -> bool {
         self.version > 0
     }
@@ -94,9 +105,9 @@ impl ClusterState {
         self.records.remove(&key::<R>(name)).is_some()
     }
 
-    /// Equal for states that differ only in their locks.
+    /// Returns a short digest, which is equal for states that differ only in their locks.
     pub(crate) fn settings_digest(&self) -> String {
-        /// Enough to tell two states apart, and too few to confirm a guess at a secret.
+        /// Enough to distinguish two states, but too short to confirm a guess at a secret.
         const BYTES: usize = 2;
         let settings = self.records.iter().filter(|(key, _)| !key.starts_with("lock"));
         let text = json!(settings.collect::<Vec<_>>()).to_string();
@@ -105,7 +116,7 @@ impl ClusterState {
 
     /// A digest of each user, target and named setting, under a name such as `user app`.
     pub(crate) fn record_digests(&self) -> BTreeMap<String, String> {
-        /// No two records have the same by chance.
+        /// Enough to rule out accidental collisions.
         const BYTES: usize = 8;
         let digest = |(key, value): (&String, &Value)| {
             let name = match key.split_once('/')? {
@@ -118,8 +129,10 @@ impl ClusterState {
         self.records.iter().filter_map(digest).collect()
     }
 
-    /// Names what differs from the [`Self::record_digests`] of another node. It tells that node no
-    /// new name of a user: a removed user keeps a record, so that node has not removed them.
+    /// Returns the names of the records that differ from the [`Self::record_digests`] of another
+    /// node. Users that only this node has are left out, so that the other node learns no new user
+    /// names. Nothing is lost by that: a removed user keeps a record, so the other node cannot have
+    /// removed them.
     pub(crate) fn differing_records(&self, other: &BTreeMap<String, String>) -> BTreeSet<String> {
         let own = self.record_digests();
         let names = other.keys().chain(own.keys().filter(|name| !name.starts_with("user ")));
@@ -144,7 +157,7 @@ impl ClusterState {
         self.change_to(wanted).records.iter().filter_map(describe).collect()
     }
 
-    /// The change that leads from this state to a `later` one, with all changes in between.
+    /// Returns a single change that combines all changes from this state to the `later` state.
     pub(crate) fn changes_up_to(&self, later: &Self) -> StateChange {
         let Self { version, settings_version, .. } = *later;
         StateChange { version, settings_version, ..self.change_to(later) }
@@ -173,13 +186,14 @@ impl fmt::Debug for ClusterState {
 }
 
 impl StateChange {
-    /// Whether it was made from this state.
+    /// Whether this change is based directly on `state`.
     pub(crate) fn follows(&self, state: &ClusterState) -> bool {
         self.version == state.version + 1
     }
 
-    /// The same change for a later `state`, unless that has other settings or does not need it.
-    /// Otherwise busy locks could keep a setting from ever changing.
+    /// Rebases this change onto a later `state`. A change that affects only settings can be rebased
+    /// if only locks have changed meanwhile; without that, busy locks could keep a setting from
+    /// ever changing. Returns `None` if the change is outdated in any other way.
     pub(crate) fn moved_to(&self, state: &ClusterState) -> Option<Self> {
         let is_of_settings =
             self.changes_settings() && self.records.keys().all(|it| is_setting(it));
@@ -206,6 +220,7 @@ fn is_setting(key: &str) -> bool {
     key.split_once('/').is_none_or(|(kind, _)| !LOCK_KINDS.contains(&kind))
 }
 
+/// Returns 1 if `records` contains a setting, and otherwise 0.
 fn settings_step(records: &BTreeMap<String, Value>) -> u64 {
     records.keys().any(|key| is_setting(key)).into()
 }
@@ -214,7 +229,8 @@ fn key<R: Record>(name: &str) -> String {
     format!("{}/{name}", R::KIND)
 }
 
-/// The state as of a node's last applied entry. Clones share it, and only the writer sets it.
+/// The state as of a node's last applied entry. Clones share the state, and only the writer thread
+/// sets it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedClusterState(Arc<Mutex<NodeStates>>);
 
@@ -224,7 +240,7 @@ struct NodeStates {
     logged: Option<LoggedState>,
 }
 
-/// The state at the end of the log that a node has started with.
+/// The state as of the end of the log that the node started with, which may not be applied yet.
 #[derive(Debug)]
 struct LoggedState {
     state: Arc<ClusterState>,
@@ -232,13 +248,15 @@ struct LoggedState {
 }
 
 impl SharedClusterState {
-    /// Cheap enough for each request. A changed state is another `Arc`.
+    /// Returns the applied state. This is cheap enough to call for each request. A changed state is
+    /// a different `Arc`.
     pub(crate) fn get(&self) -> Arc<ClusterState> {
         Arc::clone(&os::lock(&self.0).applied)
     }
 
-    /// Also has the changes that were only in the log at the start. A full disk can keep the
-    /// removal of a user out of the mark, and a power cut can lose the record of its commit.
+    /// Like `get`, but includes the changes that were only in the log at startup. A removed user
+    /// must not regain access after a restart, although a full disk can keep the removal out of the
+    /// checkpoint record, and a power cut can lose the fact that it was committed.
     pub(crate) fn with_logged(&self) -> Arc<ClusterState> {
         let states = os::lock(&self.0);
         Arc::clone(states.logged.as_ref().map_or(&states.applied, |logged| &logged.state))

@@ -1,12 +1,12 @@
 //! Latency histograms of requests and log syncs, for `/metrics`.
 //!
 //! Recording takes two relaxed atomic additions. A snapshot derives its count from the buckets, so
-//! the two always agree, but its sum may lack an observation that is being recorded.
+//! the two always agree, but its sum may miss an observation that is still being recorded.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The upper bounds of the buckets. They span a cached read and a sync on a stalling SD card.
+/// The upper bounds of the buckets. They range from a cached read to a sync on a stalling SD card.
 const BOUNDS_MICROS: [u64; 16] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 5_000_000, 10_000_000,
@@ -54,7 +54,7 @@ impl LatencyHistogram {
     }
 }
 
-/// The label of a request's histogram. A label for each route would make too many series.
+/// The label of a request's histogram. A label for each route would create too many time series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestClass {
     Execute,

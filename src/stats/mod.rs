@@ -19,10 +19,10 @@ const BLOCK_BYTES: u64 = 4096;
 
 static COUNTERS: [AtomicU64; TABLE.len()] = [const { AtomicU64::new(0) }; TABLE.len()];
 
-/// The value of a counter or gauge at one moment.
+/// The value of a counter or gauge at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    /// Its map in `/debug/vars`. The gauges of the node's state have none.
+    /// The name of its map in `/debug/vars`. Gauges that describe the node's state have no group.
     pub(crate) group: Option<&'static str>,
     pub(crate) key: &'static str,
     pub(crate) help: &'static str,
@@ -35,15 +35,16 @@ pub fn add(stat: Stat, n: u64) {
     COUNTERS[stat as usize].fetch_add(n, Ordering::Relaxed);
 }
 
-/// The writes that this node has run while it led, and their time in microseconds. They are not in
-/// the table, because its rows are a released interface.
+/// The number of writes that this node has run as leader, and their total time in microseconds.
+/// They are not in `TABLE`, because its rows are a released interface.
 static WRITES: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
+/// Returns the number of writes and their total time in microseconds.
 pub(crate) fn writes() -> [u64; 2] {
     WRITES.each_ref().map(|counter| counter.load(Ordering::Relaxed))
 }
 
-/// Runs a client's write, and counts it with its time unless it is refused.
+/// Runs a client's write and, if it succeeds, counts it and its duration.
 pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     let began = Instant::now();
     write().inspect(|_| {
@@ -53,8 +54,8 @@ pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<
     })
 }
 
-/// Bytes written to the undo log. It belongs to the group [`WRITTEN`], and is not in the table
-/// for the same reason as `WRITES`.
+/// Bytes written to the undo log. This counter belongs to the group [`WRITTEN`], and is not in
+/// `TABLE` for the same reason as `WRITES`.
 static WRITTEN_PAST: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) fn add_written_past(bytes: u64) {

@@ -1,7 +1,7 @@
-//! The list of counters, by their map in `/debug/vars`.
+//! The list of all event counters and gauges, grouped by their map in `/debug/vars`.
 //!
-//! A new counter needs only two lines here. Its one-line comment is also its help text. Its key
-//! decides whether it is a gauge: see [`Row::is_gauge`].
+//! A new counter needs only two lines here. Its one-line doc comment is also the help text that
+//! `/metrics` shows to users. Its key decides whether it is a gauge: see [`Row::is_gauge`].
 
 /// A counter's name and description.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether the value can fall. As in rqlite, durations and sizes can.
+    /// Whether the value can decrease. As in rqlite, this is true of durations and sizes.
     pub fn is_gauge(&self) -> bool {
         self.key.contains("duration") || self.key.ends_with("_size")
     }

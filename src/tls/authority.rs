@@ -1,7 +1,8 @@
-//! Makes a cluster's certificate authority, and issues the certificates of its nodes.
+//! Creates a cluster's own certificate authority (CA) and issues the certificates of its nodes, for
+//! `quorlite init` and `quorlite join`.
 //!
-//! All certificates are valid from 1970 to 9999. A machine without a clock battery boots in 1970,
-//! and nobody watches an expiry date on it.
+//! All certificates are valid from 1970 to 9999, because a machine without a clock battery boots in
+//! 1970, and an unattended machine has no operator who would notice an expiry date.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose,
@@ -13,8 +14,9 @@ use rustls::pki_types::ServerName;
 /// Existing authorities have this name, so it must not change.
 const AUTHORITY_NAME: &str = "Quorlite cluster";
 
-/// Domains of local networks, in which no public site exists. Clients keep their copies of the
-/// constraints, so with one more domain they would refuse a whole certificate.
+/// Domains of local networks, which contain no public site. Do not extend this list: clients keep
+/// their copies of the name constraints, and would reject a whole certificate that has a name in an
+/// additional domain.
 const PRIVATE_DOMAINS: [&str; 7] =
     ["localhost", "lan", "local", "internal", "home", "home.arpa", "localdomain"];
 
@@ -40,14 +42,15 @@ pub(crate) fn issue(authority_key: &str, names: &[String]) -> Result<String, Can
     Ok(params.signed_by(&key, &issuer)?.pem() + &key.serialize_pem())
 }
 
-/// Returns a certificate of the same authority that holds only for servers in private domains.
-/// `serial` must be random, because an issuer must not use a number twice.
+/// Returns a CA certificate for the same key that is valid only for servers in private domains.
+/// `serial` must be random, because an issuer must not use a serial number twice.
 pub(crate) fn constrained_authority(
     authority_key: &str,
     serial: [u8; 16],
 ) -> Result<String, CannotIssue> {
     let mut params = of_authority()?;
-    // A kind of name that has no constraint is allowed (RFC 5280, 4.2.1.10).
+    // A type of name without a constraint is allowed (RFC 5280, 4.2.1.10), so IP addresses must be
+    // excluded explicitly.
     let all_addresses = [CidrSubnet::V4([0; 4], [0; 4]), CidrSubnet::V6([0; 16], [0; 16])];
     params.name_constraints = Some(NameConstraints {
         permitted_subtrees: PRIVATE_DOMAINS.map(|it| GeneralSubtree::DnsName(it.to_owned())).into(),
@@ -65,7 +68,8 @@ pub(crate) fn is_private_name(name: &str) -> bool {
         && PRIVATE_DOMAINS.iter().any(|domain| dotted.ends_with(&format!(".{domain}")))
 }
 
-/// The host name or IP address of `host` or `host:port`, as a certificate holds it.
+/// Extracts the host name or IP address from `host` or `host:port`, in the form that a certificate
+/// uses. Returns `None` if it is invalid.
 pub(crate) fn certifiable_name(text: &str) -> Option<String> {
     let checked = |host: &str| {
         let host = host.trim_matches(['[', ']']).trim_end_matches('.');
@@ -75,7 +79,8 @@ pub(crate) fn certifiable_name(text: &str) -> Option<String> {
     checked(text).or_else(|| checked(with_port?.0))
 }
 
-/// Whether `init` has made all of these authorities. The common name ends a subject's encoding.
+/// Whether all of these subjects belong to authorities that `init` has created. Comparing the
+/// suffix is enough, because the common name comes last in a subject's encoding.
 pub(super) fn are_cluster_authorities(subjects: &[DistinguishedName]) -> bool {
     !subjects.is_empty()
         && subjects.iter().all(|it| it.as_ref().ends_with(AUTHORITY_NAME.as_bytes()))

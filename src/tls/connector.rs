@@ -1,8 +1,8 @@
-//! A TLS connector for ureq.
+//! A TLS connector for the HTTP client ureq, built on `tls::outgoing`.
 //!
-//! ureq's own connector panics if a key does not match its certificate. It rejects a self-signed
-//! server certificate even if that is in the CA file. Enabling it would also affect every other use
-//! of ureq.
+//! ureq's own connector is not used for three reasons. It panics if a key does not match its
+//! certificate, it rejects a self-signed server certificate even if that is in the CA file, and
+//! enabling it would affect every other use of ureq.
 
 use std::fmt;
 use std::io::{Read as _, Write as _};

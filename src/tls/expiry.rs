@@ -1,4 +1,5 @@
-//! Notices that a listener's certificate has expired, or soon will.
+//! Reports a finding (a problem that `quorlite doctor` shows) if a listener's certificate has
+//! expired or will expire soon.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,13 +11,15 @@ use x509_cert::der::Decode as _;
 use crate::findings::{Finding, FindingKind};
 use crate::util::advice::absolute;
 
-/// Enough for an owner who is on holiday.
+/// The longest advance warning, which is enough for an operator who is on holiday.
 const NOTICE_MAX: Duration = Duration::from_hours(14 * 24);
 
-/// Tools renew a certificate when a third of its life is left. At this part, that has failed.
+/// The warning also waits until only a sixth of the lifetime is left. Tools renew a certificate
+/// when a third is left, so by then the renewal has failed.
 const NOTICE_SHARE: u32 = 6;
 
-/// Judges the certificate of the chain from `path` that ends first. `now` counts from 1970.
+/// Checks the certificate in `chain` that expires first. `path` is the chain's file, and `now` is
+/// the time since 1970.
 pub(super) fn finding(chain: &[CertificateDer<'_>], path: &Path, now: Duration) -> Option<Finding> {
     let parsed = chain.iter().filter_map(|it| Certificate::from_der(it).ok());
     let spans = parsed.map(|it| {

@@ -33,7 +33,7 @@ impl Unusable {
     }
 }
 
-/// Builds a root store from `named`. `path` is used only in errors.
+/// Builds a root store from `ca_certs`. `path` is used only in errors.
 pub(super) fn roots(named: &[CertificateDer<'_>], path: &Path) -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     for certificate in named {
@@ -55,12 +55,13 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     certificates_in(&read(path)?, path)
 }
 
-/// Whether a setting holds certificates, and not the name of their file.
+/// Whether a setting contains certificates in PEM, as opposed to a file name.
 pub(crate) fn is_pem(text: &str) -> bool {
     text.contains("-----BEGIN CERTIFICATE-----")
 }
 
-/// `path` is used only in errors.
+/// Parses all certificates in a PEM text, and fails if there are none. `path` is used only in
+/// errors.
 pub(super) fn certificates_in(
     text: &[u8],
     path: &Path,

@@ -1,9 +1,11 @@
-//! Server-side TLS: the listener's certificate and client verification.
+//! Server-side TLS. `Doorkeeper` holds a listener's certificates and creates a session for each
+//! connection that the HTTP server accepts.
 //!
-//! Files are reloaded when they change and on request. A client whose ALPN list lacks HTTP/1.x
-//! fails the handshake.
+//! The files are reloaded when they change, and on request. A client whose ALPN list does not
+//! include HTTP/1.x fails the handshake.
 //!
-//! A client certificate is checked for its issuer, validity period and common name.
+//! If client certificates are required, they are checked for their issuer, validity period and
+//! common name.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -53,7 +55,8 @@ pub struct Demands {
     pub verifies_callers: bool,
     /// The common name required in client certificates.
     pub common_name: Option<String>,
-    /// Whether to warn about failed handshakes. Suits a listener with a few known clients.
+    /// Whether to log failed handshakes as warnings. This suits a listener with a few known
+    /// clients.
     pub warns: bool,
 }
 
@@ -66,7 +69,8 @@ pub struct Doorkeeper {
 
 struct ListenerConfig {
     server: Arc<ServerConfig>,
-    /// The certificates of the flags. Those of a set-up never expire.
+    /// The certificate chain from the flags, kept for the expiry check. Certificates issued by the
+    /// cluster's own authority never expire.
     chain: Vec<CertificateDer<'static>>,
 }
 
@@ -82,7 +86,8 @@ impl Doorkeeper {
         Self::with_issued(demands, Vec::new())
     }
 
-    /// Also serves the certificates of a set-up, each of which has its key in the same file.
+    /// Like `new`, but also serves the certificates that `init` or `join` has issued. Each file in
+    /// `issued` contains a certificate and its key.
     pub(crate) fn with_issued(demands: Demands, issued: Vec<PathBuf>) -> Result<Self, Unusable> {
         if let Some(found) = readable_key(&demands.key) {
             log::warn!("{}: chmod o-r it", found.text);
@@ -106,7 +111,8 @@ impl Doorkeeper {
         self.config.renew();
     }
 
-    /// Judges the certificate in use, and its files. `now` counts from 1970.
+    /// Reports problems with the certificate in use: its expiry, a failed reload, or a
+    /// world-readable key. `now` is the time since 1970.
     pub(crate) fn findings(&self, now: Duration) -> Vec<Finding> {
         let expiry = expiry::finding(&self.config.get().chain, &self.demands.certificate, now);
         let fix = "mend that file, or the node will not start again";
@@ -132,7 +138,8 @@ impl Doorkeeper {
 fn config(demands: &Demands, issued: &[PathBuf]) -> Result<ListenerConfig, Unusable> {
     let provider = super::provider::provider();
     let identity = files::identity(&demands.certificate, &demands.key, &provider)?;
-    // A node must start even if a full disk has kept it from writing one of these.
+    // Skip an unusable file, because a node must start even if a full disk has prevented it from
+    // writing one of these certificates.
     let load = |path: &PathBuf| {
         files::identity(path, path, &provider).inspect_err(|why| log::warn!("{why}")).ok()
     };
@@ -174,6 +181,7 @@ fn system_roots() -> Result<RootCertStore, Unusable> {
     Ok(roots)
 }
 
+/// Returns a finding if every user on this host can read the key file.
 fn readable_key(key: &Path) -> Option<Finding> {
     key.metadata().ok().filter(|found| found.mode() & 0o004 != 0)?;
     let text = format!("everybody on this machine may read {}", key.display());

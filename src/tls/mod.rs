@@ -1,11 +1,16 @@
-//! TLS 1.2 and later, using rustls with ring's cipher suites.
+//! TLS 1.2 and later for listeners and for outgoing connections, using rustls with ring's cipher
+//! suites.
+//!
+//! `Doorkeeper` accepts connections with the settings in `Demands`, and `Caller` opens them with
+//! the settings in `Trust`. Both reload their certificate files when those change, so a renewal
+//! needs no restart.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `files`, `watched` | loads PEM files; reloads them on change |
-//! | `authority` | issues the certificates of `init` and `join` |
-//! | `expiry` | notices the end of a certificate |
-//! | `provider` | the choice of cryptography |
+//! | `authority` | issues the certificates for `quorlite init` and `quorlite join` |
+//! | `expiry` | warns about certificates that expire |
+//! | `provider` | selects the cryptography library |
 //! | `rsa` | RSA signatures outside TLS |
 //! | `unsupported` | explains unsupported certificates |
 //! | `incoming` | the server side and client verification |
@@ -39,7 +44,7 @@ pub(crate) use rsa::{CannotSign, RsaKey};
 pub(crate) use session::is_not_tls;
 pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_handshake, not_begun};
 
-/// The error of a handshake with a server that speaks plain HTTP.
+/// Returns the error that a handshake with a plain HTTP server produces.
 #[cfg(test)]
 pub(crate) fn plain_answer() -> std::io::Error {
     std::io::Error::other(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))

@@ -1,7 +1,8 @@
-//! Client-side TLS and server verification.
+//! Client-side TLS. `Caller` creates the sessions for outgoing connections, and verifies servers
+//! against a CA file or the system's CAs.
 //!
-//! Configured files are loaded at once and reloaded when they change. Without any, the
-//! configuration is built on first use, so plain HTTP costs nothing.
+//! Configured files are loaded immediately, and reloaded when they change. If there are none, the
+//! configuration is built on first use, so that plain HTTP costs nothing.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -41,7 +42,7 @@ pub struct Trust {
 /// Creates TLS sessions for outgoing connections.
 pub struct Caller {
     trust: Trust,
-    /// Built at once if files are configured, otherwise on first use.
+    /// Built immediately if files are configured, otherwise on first use.
     config: OnceLock<Watched<ClientConfig>>,
 }
 
@@ -84,7 +85,7 @@ impl Caller {
         }
     }
 
-    /// Encrypts a blocking socket and offers HTTP/2. The first write makes the handshake.
+    /// Wraps a blocking socket in TLS and offers HTTP/2. The first write performs the handshake.
     pub(crate) fn http2(
         &self,
         host: &str,
@@ -93,6 +94,7 @@ impl Caller {
         Ok(StreamOwned::new(self.offering(host, vec![b"h2".to_vec()])?, socket))
     }
 
+    /// Creates a client connection that offers these ALPN protocols.
     pub(super) fn offering(
         &self,
         host: &str,
@@ -131,7 +133,7 @@ fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
     config_with(trust, named.unwrap_or_default())
 }
 
-/// `named` are the certificates of `trust.authorities`.
+/// Builds the client configuration. `ca_certs` are the certificates from `trust.authorities`.
 fn config_with(
     trust: &Trust,
     named: Vec<CertificateDer<'static>>,
@@ -169,11 +171,13 @@ fn config_with(
 #[derive(Debug)]
 struct ServerVerifier {
     provider: Arc<CryptoProvider>,
-    /// Against the CA file or the system's CAs. `None` trusts any server.
+    /// Verifies against the CA file or the system's CAs. `None` trusts any server.
     checks: Option<Arc<dyn ServerCertVerifier>>,
     /// The certificates of the CA file, if there is one.
     named: Vec<CertificateDer<'static>>,
-    /// Asks a box for the cluster's certificate in place of its administrator's (RFC 8446, 4.2.4).
+    /// The CA names to send in the handshake, so that a node presents the certificate from the
+    /// cluster's authority instead of the one that its administrator has configured (RFC 8446,
+    /// 4.2.4).
     hints: Option<Vec<DistinguishedName>>,
 }
 

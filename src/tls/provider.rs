@@ -1,7 +1,8 @@
-//! The cryptography behind every TLS connection.
+//! Selects `ring` as the cryptography provider for every TLS connection.
 //!
-//! rustls deprecates its provider for `ring` since 0.23.48, because that has no post-quantum key
-//! exchange. Its other provider needs AWS-LC, a second and much larger C library for each board.
+//! rustls has deprecated its `ring` provider since 0.23.48, because that provider has no
+//! post-quantum key exchange. We keep it because the alternative needs AWS-LC, a second and much
+//! larger C library to build for every platform.
 
 #![allow(deprecated, reason = "a build without the lock file may get such a version of rustls")]
 

@@ -1,7 +1,9 @@
-//! Chooses a listener's certificate for each handshake.
+//! Chooses which certificate a listener presents in each handshake.
 //!
-//! A box that `init` or `join` has set up has several: perhaps the administrator's, and those of
-//! the cluster's authority. The client's server name (SNI) picks the first that is valid for it.
+//! A node that was set up with `init` or `join` can have several: one that the administrator has
+//! configured, and those issued by the cluster's own authority. The first certificate that is valid
+//! for the client's server name (SNI) is chosen. A client that specifies the cluster's authority in
+//! its handshake always gets an issued certificate, if there is one.
 
 use std::sync::Arc;
 
@@ -14,9 +16,11 @@ use super::authority::are_cluster_authorities;
 
 #[derive(Debug)]
 pub(super) struct CertificateResolver {
-    /// The certificate of the flags. It also serves clients that send no name, or an unknown one.
+    /// The certificate from the flags. It also serves clients that send no server name, or an
+    /// unknown one.
     pub(super) given: Arc<CertifiedKey>,
-    /// The certificates of the cluster's authority. The last has all names and addresses.
+    /// The certificates issued by the cluster's authority. The last one covers all names and
+    /// addresses.
     pub(super) issued: Vec<Arc<CertifiedKey>>,
 }
 

@@ -1,4 +1,4 @@
-//! Signs messages with an RSA key, using the code that TLS already brings along.
+//! Signs messages such as JWTs with an RSA key, reusing the code that TLS already includes.
 
 use rustls::SignatureScheme;
 use rustls::crypto::ring::sign::any_supported_type;

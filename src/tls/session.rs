@@ -1,7 +1,9 @@
-//! A client or server TLS session, independent of its socket.
+//! A client or server TLS session that is independent of its socket, and readable messages for TLS
+//! errors.
 //!
-//! The caller drives all I/O and does all waiting. Memory is bounded: input is decrypted one record
-//! at a time, and pending output is limited to [`BUFFER_BYTES_MAX`].
+//! The caller drives all I/O and does all waiting, so it can apply its own deadlines. Memory is
+//! bounded: input is decrypted one record at a time, and pending output is limited to
+//! [`BUFFER_BYTES_MAX`].
 
 use std::io::{self, BufRead as _, ErrorKind, IoSlice, Read, Write};
 
@@ -86,8 +88,9 @@ pub fn not_begun(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), HandshakeError(describe(error)))
 }
 
-/// Returns the message of a handshake failure, which proves that the peer accepted no data. In TLS
-/// 1.3, a client learns that its certificate was rejected only after sending its first request.
+/// If `error` is a handshake failure, which proves that the peer accepted no data, returns its
+/// message. Alerts count too, because in TLS 1.3 a client learns that its certificate was rejected
+/// only after it has sent its first request.
 pub fn is_not_begun(error: &io::Error) -> Option<String> {
     let inner = error.get_ref()?;
     if let Some(HandshakeError(words)) = inner.downcast_ref() {

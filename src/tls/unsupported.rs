@@ -1,6 +1,7 @@
 //! Explains unsupported certificates that `openssl` can produce, and how to fix them.
 //!
-//! rustls requires X.509 version 3 and ring lacks the curve P-521, but their errors do not say so.
+//! rustls requires X.509 version 3, and ring does not support the curve P-521, but their own errors
+//! mention neither cause.
 
 use std::sync::Arc;
 

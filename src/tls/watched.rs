@@ -1,4 +1,5 @@
-//! A value that is built from files, and rebuilt when they change.
+//! A value that is built from files and rebuilt when they change, so that certificates can be
+//! renewed without a restart.
 //!
 //! The files are checked on access, at most once a second, so no thread is needed. If rebuilding
 //! fails, the error is logged and the previous value stays in use.
@@ -54,7 +55,8 @@ impl<T> Watched<T> {
         Arc::clone(&state.value)
     }
 
-    /// Says why the value is not that of the present files.
+    /// Returns the error of the last reload if it failed, in which case the value does not reflect
+    /// the current files.
     pub(super) fn refusal(&self) -> Option<String> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).refusal.clone()
     }

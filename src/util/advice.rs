@@ -1,22 +1,26 @@
-//! Commands that messages tell the user to run.
+//! *Advice* is a command that a message tells the user to run. It must work exactly as printed.
 //!
-//! A command with a variable part is an [`Advice`], so a shell reads each value as one word. A
-//! constant one may stand in its sentence. `tests/promises/advice` finds both kinds in the source,
-//! and gives them to the programs. A word in capitals, such as FILE, is for the user to fill in.
+//! A command with a variable part must be built as an [`Advice`], which quotes each value so that a
+//! shell reads it as one word. A constant command may be written directly in its message.
+//! `tests/promises/advice` finds both kinds in the source and checks them against the programs. A
+//! word in capitals, such as FILE, is a placeholder for the user to fill in.
 //!
-//! The client passes a command for the cluster that it talks to through `ConnectionSettings::aim`.
+//! If a command is meant for the cluster that the client is connected to, the client passes it
+//! through `ConnectionSettings::aim`.
 
 use std::fmt;
 use std::path::Path;
 
-/// A command line, or some options of one, as a shell reads it.
+/// A command line, or some of its options, quoted for a shell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Advice(String);
 
-/// Makes an [`Advice`]. Each `{}` takes one word: `advice!("quorlite remove {}", id)`.
+/// Builds an [`Advice`]. Each `{}` is replaced with one quoted word:
+/// `advice!("quorlite remove {}", id)`.
 macro_rules! advice {
     ($line:literal $(, $word:expr)* $(,)?) => {
-        // With `concat!`, the line cannot capture a variable, which would stay unquoted.
+        // `concat!` prevents the format string from capturing a variable, which would stay
+        // unquoted.
         $crate::util::advice::Advice::from_quoted(format_args!(
             concat!($line) $(, $crate::util::advice::shell_word(&$word))*
         ))
@@ -25,7 +29,7 @@ macro_rules! advice {
 pub(crate) use advice;
 
 impl Advice {
-    /// Only for [`advice!`].
+    /// Wraps a line that is already quoted. Only [`advice!`] should call this.
     pub(crate) fn from_quoted(line: fmt::Arguments<'_>) -> Self {
         Self(line.to_string())
     }
@@ -48,7 +52,8 @@ impl fmt::Display for Advice {
     }
 }
 
-/// A path that also works for a reader in another folder, such as that of cron's mail.
+/// Formats a path as an absolute one, so that it also works for a user in another directory, such
+/// as one who reads cron's mail.
 pub(crate) fn absolute(path: &Path) -> String {
     std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
 }

@@ -1,4 +1,4 @@
-//! How this program was compiled.
+//! Constants that describe how this program was compiled.
 
 /// False for a plain `cargo build` or `cargo run`.
 pub(crate) const IS_OPTIMISED: bool = !matches!(env!("QUORLITE_OPT_LEVEL").as_bytes(), b"0");

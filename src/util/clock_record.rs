@@ -1,55 +1,65 @@
-//! The one rule that says which state a time means. Times are in milliseconds since 1970.
+//! Maps a wall-clock time, as given to a restore or a historical query, to a state of the database.
+//! This is the only implementation of that rule. Times are in milliseconds since 1970.
 //!
-//! A *crossing* is a place in the log where the dates pass the wanted time. A clock that only runs
-//! forward leaves one, and each setback may add another. A crossing does not count if a wrong clock
-//! has made it. The time means a state if exactly one crossing is left, and that one is certain.
+//! Log entries are dated by the leader's clock, which can be wrong or can jump. A `ClockRecord`
+//! lists the known irregularities: a *setback* is an entry that is dated before its predecessor,
+//! and a *step* is a jump that a running leader has observed.
 //!
-//! A leader that sees its clock step knows two dates for each earlier entry of its term: the
-//! written one, and the corrected one. A crossing is certain only if it holds by both.
+//! A *crossing* is a position in the log where the dates pass the wanted time. A clock that only
+//! runs forward produces one crossing, and each setback may add another. A crossing that a wrong
+//! clock has produced is discarded. The time identifies a state only if exactly one crossing
+//! remains and that crossing is certain.
+//!
+//! A leader that sees its clock step has two dates for each earlier entry of its term: the recorded
+//! date, and the date corrected by the step. A crossing is certain only if it holds for both dates.
 //!
 //! | the clock | the times that are refused |
 //! |---|---|
 //! | is set after writes of this leader | between the date of such a write and its corrected date |
-//! | goes back from 10:30 to 10:00 | 10:15, if it has shown that twice |
+//! | goes back from 10:30 to 10:00 | 10:15, if the clock has shown that time twice |
 //! | starts behind the last write | from that write to the next later date |
 //! | dates a write in the future | the time just before that write |
 //!
-//! Writes under a clock that started behind leave earlier times exact, if it is set while the node
-//! leads or is more than a week behind. A paused virtual machine looks like a slow clock. A
-//! suspended one does not. `history --since` lists each write that may be that recent.
+//! If a clock starts behind, earlier times stay exact provided that the clock is set while the node
+//! leads, or is more than a week behind. A paused virtual machine looks like a slow clock, but a
+//! suspended one does not. `history --since` lists every write that may be as recent as the given
+//! time.
 
 use serde::{Deserialize, Serialize};
 
 use super::clock_steps::{SETBACK_MIN_MS, SKEW_MAX_MS, STEP_MIN_MS};
 
-/// A clock that starts this far behind the log was never set. With less, the clock before it may
-/// have been the wrong one, as with a wrong time zone or day.
+/// A clock that starts this far behind the log is assumed never to have been set. With a smaller
+/// difference, the previous clock may have been the wrong one, for example because of a wrong time
+/// zone or day.
 const UNSET_BEHIND_MS: i64 = 7 * 86_400_000;
 
 /// An entry that is dated before its predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct ClockSetback {
     pub(crate) entry: u64,
-    /// The time before that entry.
+    /// The date of the preceding entry.
     pub(crate) from: i64,
-    /// The time of that entry.
+    /// The date of `entry`.
     pub(crate) to: i64,
 }
 
-/// A step of the clock in either direction, which a running leader has seen.
+/// A jump of the clock in either direction, which a running leader has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct ClockStep {
-    /// The entry that records it.
+    /// The entry that records the step.
     pub(crate) entry: u64,
     /// The first dated entry of the leader's term.
     pub(crate) first: u64,
-    /// The clock has run without a step from this time up to `from`.
+    /// The clock had run without a step from this time up to `from`.
     pub(crate) since: i64,
+    /// The clock's reading before the step. `to` is its reading afterwards.
     pub(crate) from: i64,
     pub(crate) to: i64,
 }
 
-/// What the clocks of a timeline have done. Both lists are sorted by entry.
+/// The clock irregularities in one timeline (a series of database states). Both lists are sorted by
+/// entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct ClockRecord {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -58,22 +68,24 @@ pub(crate) struct ClockRecord {
     pub(crate) steps: Vec<ClockStep>,
 }
 
-/// An entry without a date has that of the entry before it.
+/// A log index and its date. An entry that has no date inherits that of the entry before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DatedEntry {
     pub(crate) entry: u64,
     pub(crate) time: i64,
 }
 
+/// A position in the log at which the dates pass the wanted time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeCrossing {
-    /// It is not dated after the time. `None` before the oldest state.
+    /// The entry before the crossing, dated at or before the wanted time. `None` if the crossing is
+    /// before the oldest state.
     pub(crate) last: Option<DatedEntry>,
-    /// It is dated after the time. `None` at the end of the log.
+    /// The entry after the crossing, dated after the wanted time. `None` at the end of the log.
     pub(crate) next: Option<DatedEntry>,
 }
 
-/// Why a time means no single state.
+/// The error for a time that does not identify a single state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnclearTime {
     time: i64,
@@ -82,11 +94,16 @@ pub(crate) struct UnclearTime {
     states: Vec<u64>,
 }
 
+/// Why a time is ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClockDoubt {
+    /// The clock showed the time twice, because it went back.
     Twice(ClockSetback),
+    /// The clock was behind an earlier entry's date, and no recorded step explains that.
     Behind(ClockSetback),
+    /// The entries were dated before this step corrected the clock.
     Corrected(ClockStep),
+    /// This entry is dated in the future.
     Future(u64),
 }
 
@@ -94,11 +111,11 @@ enum ClockDoubt {
 enum CrossingVerdict {
     Certain,
     Uncertain(ClockDoubt),
-    /// The time did not pass there.
+    /// The crossing is an artefact of a wrong clock: the real time did not pass there.
     False(ClockDoubt),
 }
 
-/// A time that is looked for in a timeline, by a reader whose clock shows `now`.
+/// A time to look up in a timeline. `now` is the current time on the clock of whoever looks it up.
 #[derive(Clone, Copy)]
 pub(crate) struct WantedTime<'r> {
     pub(crate) record: &'r ClockRecord,
@@ -107,7 +124,8 @@ pub(crate) struct WantedTime<'r> {
 }
 
 impl ClockRecord {
-    /// Takes an entry, the time before it, and the step that it records. Any order will do.
+    /// Records the setback or step of an entry, if it has any. `from` is the date of the preceding
+    /// entry. Entries may be recorded in any order.
     pub(crate) fn note(&mut self, from: i64, dated: DatedEntry, step: Option<ClockStep>) {
         let setback = ClockSetback { entry: dated.entry, from, to: dated.time };
         if from.saturating_sub(dated.time) > SETBACK_MIN_MS
@@ -122,7 +140,7 @@ impl ClockRecord {
         }
     }
 
-    /// Forgets what says nothing about this state or a later one.
+    /// Removes the records that are irrelevant to the state `oldest` and to all later states.
     pub(crate) fn forget_before(&mut self, oldest: DatedEntry) {
         self.setbacks.retain(|it| it.entry > oldest.entry || it.from > oldest.time);
         let setbacks = &self.setbacks;
@@ -132,8 +150,8 @@ impl ClockRecord {
 }
 
 impl ClockStep {
-    /// Whether the clock has dated this entry before the step. A write may slip in between the
-    /// step and its record.
+    /// Whether `dated` got its date from the clock before this step. The index alone does not
+    /// decide that, because a write can occur between the step and the entry that records it.
     fn follows(&self, dated: DatedEntry) -> bool {
         let is_of_old_clock = if self.to > self.from {
             dated.time < self.from.midpoint(self.to)
@@ -151,12 +169,13 @@ impl ClockStep {
 }
 
 impl WantedTime<'_> {
-    /// The setbacks behind which the dates pass the time once more.
+    /// The setbacks after which the dates pass the wanted time again.
     pub(crate) fn setbacks(&self) -> impl Iterator<Item = &ClockSetback> {
         self.record.setbacks.iter().filter(|it| (it.to..it.from).contains(&self.time))
     }
 
-    /// Chooses among all crossings, of which there is at least one. The oldest comes first.
+    /// Chooses the crossing that the time identifies. `crossings` must list all of them, oldest
+    /// first, and must not be empty.
     pub(crate) fn choose(&self, crossings: &[TimeCrossing]) -> Result<TimeCrossing, UnclearTime> {
         let mut left: Vec<_> = crossings.iter().map(|it| (*it, self.judge(*it))).collect();
         let counts = |(_, verdict): &(_, _)| !matches!(verdict, CrossingVerdict::False(_));
@@ -178,7 +197,7 @@ impl WantedTime<'_> {
         Err(UnclearTime { time: self.time, doubt, states: states.collect() })
     }
 
-    /// Whether this entry may have been written at the time or later, whatever its date.
+    /// Whether this entry may have been written at or after the wanted time, whatever its date.
     pub(crate) fn may_precede(&self, dated: DatedEntry) -> bool {
         let is_repeated = |it: &ClockSetback| {
             let before = DatedEntry { entry: it.entry.saturating_sub(1), time: it.from };
@@ -194,17 +213,19 @@ impl WantedTime<'_> {
             }
     }
 
-    /// The date of an entry by the last clock of its leader.
+    /// The date of an entry, corrected to the last clock setting of its leader.
     pub(crate) fn date_of(&self, dated: DatedEntry) -> i64 {
         self.corrected(dated).map_or(dated.time, |(_, time)| time)
     }
 
-    /// The step that made this setback, if the fast clock before it never showed the time.
+    /// Returns the step that caused this setback, if the clock that was ahead before the step never
+    /// showed the wanted time.
     pub(crate) fn skipped_by(&self, setback: &ClockSetback) -> Option<&ClockStep> {
         self.record.steps.iter().find(|step| step.made(setback) && self.time < step.since)
     }
 
-    /// Whether a slow clock has dated this entry, which came after the time.
+    /// Whether this entry was written after the wanted time according to its corrected date,
+    /// because a slow clock dated it.
     pub(crate) fn is_before_corrected(&self, dated: DatedEntry) -> bool {
         self.corrected(dated).is_some_and(|(_, time)| time > self.time)
     }
@@ -228,7 +249,8 @@ impl WantedTime<'_> {
         let Some(next) = next else { return Certain };
         match self.corrected(next) {
             Some((step, time)) if time <= self.time => {
-                // A correction that puts an entry before its predecessor is the mistake itself.
+                // If the correction would put an entry before its predecessor, the step itself is
+                // the mistake.
                 let fits = last.is_none_or(|last| last.time.saturating_sub(time) <= STEP_MIN_MS);
                 let doubt = ClockDoubt::Corrected(step);
                 if fits && self.time < step.since { False(doubt) } else { Uncertain(doubt) }
@@ -238,13 +260,15 @@ impl WantedTime<'_> {
         }
     }
 
-    /// The step that followed an entry, and its date by the leader's last clock if that differs.
+    /// Returns the step that followed an entry, and the entry's corrected date. Returns `None` if
+    /// the date needs no correction.
     fn corrected(&self, dated: DatedEntry) -> Option<(ClockStep, i64)> {
         let step = self.record.steps.iter().find(|step| step.follows(dated))?;
         Some((*step, dated.time.saturating_add(self.correction(step)?)))
     }
 
-    /// Sums up this step and the later ones of its term. A step into the future corrects nothing.
+    /// Sums this step and the later steps of the same term. Final steps into the future are
+    /// ignored, because they correct nothing. Returns `None` if the sum is negligible.
     fn correction(&self, step: &ClockStep) -> Option<i64> {
         let later = self.record.steps.iter().rev().take_while(|it| it.entry >= step.entry);
         let own = later.filter(|it| it.first == step.first).skip_while(|it| self.is_future(it.to));
@@ -252,7 +276,8 @@ impl WantedTime<'_> {
         (sum.saturating_abs() > STEP_MIN_MS).then_some(sum)
     }
 
-    /// The setback that leaves this entry dated before an earlier one, for no known reason.
+    /// Returns the setback that leaves this entry dated before an earlier one, if no step or future
+    /// date explains it.
     fn behind(&self, dated: DatedEntry) -> Option<ClockSetback> {
         let ClockRecord { setbacks, steps } = self.record;
         let is_explained =
@@ -261,7 +286,9 @@ impl WantedTime<'_> {
         earlier.filter(|it| !is_explained(it)).max_by_key(|it| it.from).copied()
     }
 
-    /// Dates do not show the idle time between the last entry and a step back.
+    /// Returns a backward step that made the clock show the wanted time twice. The entries' dates
+    /// cannot reveal this if the time fell into the idle period between the last entry and the
+    /// step.
     fn shown_twice(&self) -> Option<ClockSetback> {
         let repeats = |step: &&ClockStep| {
             (step.to.max(step.since)..step.from).contains(&self.time)
@@ -282,7 +309,8 @@ impl UnclearTime {
         self.states.iter().copied().min().unwrap_or(0)
     }
 
-    /// `oldest` is the last entry of the oldest state that the reader has.
+    /// Formats the error message. `oldest` is the last entry of the oldest available state, and
+    /// `show` formats a time.
     pub(crate) fn describe(&self, oldest: u64, show: fn(i64) -> String) -> String {
         let moved =
             |from, to, entry| format!("from {} to {} at entry {entry}", show(from), show(to));

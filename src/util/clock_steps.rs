@@ -1,21 +1,25 @@
-//! Notices steps of the wall clock. Times are in milliseconds since 1970.
+//! Detects steps (jumps) of the wall clock by comparing it with the monotonic clock, and defines
+//! the thresholds for clock irregularities. Times are in milliseconds since 1970.
 
 use std::time::Instant;
 
-/// A smaller step back is not a clock's: two threads stamp entries just before they are appended.
+/// A smaller backward difference is not blamed on the clock, because two threads stamp entries
+/// shortly before they are appended, so dates can be slightly out of order.
 pub(crate) const SETBACK_MIN_MS: i64 = 1000;
 
-/// An entry that is further ahead of this machine's clock was dated by a wrong clock.
+/// An entry that is dated further ahead of this machine's clock is assumed to come from a wrong
+/// clock.
 pub(crate) const SKEW_MAX_MS: i64 = 600_000;
 
-/// A leader records no smaller step. A leap second is one, and so is a short pause of its machine.
+/// The smallest step that a leader records. Leap seconds and short pauses of the machine stay below
+/// it.
 pub(crate) const STEP_MIN_MS: i64 = 2000;
 
-/// The last reading of the clock.
+/// The last reading of the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockSteps {
     last: i64,
-    /// When it showed `last`.
+    /// The monotonic time at which the wall clock showed `last`.
     at: Instant,
 }
 
@@ -24,7 +28,7 @@ impl ClockSteps {
         Self { last: time, at }
     }
 
-    /// Records the next reading, and says whether the clock has stepped.
+    /// Records the next reading, and returns whether the clock has stepped since the previous one.
     pub(crate) fn observe(&mut self, now: Self) -> bool {
         let passed = now.at.saturating_duration_since(self.at).as_millis();
         let expected = self.last.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));

@@ -1,18 +1,20 @@
-//! Codes for the errors of whole requests, on which a caller chooses a status or a retry.
+//! Codes for errors that fail a whole request, from which a caller chooses an HTTP status or
+//! decides whether to retry. This module also defines several of Quorlite's own HTTP headers.
 //!
-//! A server sends the code in the header [`HEADER`]. Older programs ignore it.
+//! A server sends the code in the header [`HEADER`], which older programs ignore.
 //!
-//! Some errors have only a message: those of rqlite or an older server, and the released Rust types
-//! such as `Fault` and `ProposeError`, which can gain no field.
-//! [`ErrorCode::of_message`] finds their codes by the phrases below. Each such message is built
-//! from its phrase. A phrase must never change, because released programs send it and look for it.
+//! Some errors have only a message: those from rqlite or an older server, and released Rust types
+//! such as `Fault` and `ProposeError`, to which no field can be added. [`ErrorCode::from_message`]
+//! finds their codes by searching for the phrases below, from which those messages are built. A
+//! phrase must never change, because released programs both send it and search for it.
 //!
-//! The error of a statement may hold a user's words, and must never come here: see `sql_cause`.
+//! The error of an SQL statement may contain user-supplied text, and must never be classified here.
+//! Use `util::sql_cause` instead.
 
 /// The response header that holds the code of an error.
 pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
 
-/// The response header for a side effect that the sender may not have meant.
+/// The response header that warns about a side effect that the sender may not have intended.
 pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
 
 /// The warning for a load of an empty file. Clients match this text, so it must not change.
@@ -22,25 +24,28 @@ pub(crate) const NOTHING_LOADED: &str = "nothing was loaded: the file has no dat
 pub(crate) const KEYS_TURNED_OFF: &str =
     "PRAGMA foreign_keys=OFF in a request turns foreign keys off";
 
-/// The same for the opposite change.
+/// Like `KEYS_TURNED_OFF`, for the opposite change.
 pub(crate) const KEYS_TURNED_ON: &str = "PRAGMA foreign_keys=ON in a request turns foreign keys on";
 
-/// The response header of a write that the local past could not keep. It holds a sentence.
+/// The response header for a write that could not be recorded in the undo log. Its value is a
+/// sentence.
 pub(crate) const PAST_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";
 
-/// The response header of a write that has made the database much smaller. It holds the bytes of the
-/// local past, which keeps the old pages.
+/// The response header for a write that has made the database much smaller. Its value is the size
+/// in bytes of the undo log, which keeps the old pages.
 pub(crate) const PAST_BYTES_HEADER: &str = "X-QUORLITE-PAST-BYTES";
 
-/// In a response, the cluster's setting: `on` or `off`. In a request, that of a new session: the
-/// same, `cluster`, or `rows`, which leaves DROP and ALTER to the cluster's setting.
+/// The header for foreign key enforcement. In a response, it reports the cluster's setting: `on` or
+/// `off`. In a request, it selects the setting of a new session: `on`, `off`, `cluster`, or `rows`,
+/// which leaves DROP and ALTER to the cluster's setting.
 pub(crate) const FOREIGN_KEYS_HEADER: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 /// The request header with the tag by which a client can kill its request.
 pub(crate) const TAG_HEADER: &str = "X-QUORLITE-TAG";
-/// The request header of a batch from a follower's queue, whose writes are acknowledged.
+/// The request header that marks a batch from a follower's queue, whose writes have already been
+/// acknowledged.
 pub(crate) const QUEUED_HEADER: &str = "X-QUORLITE-QUEUED";
-/// The code of a session's statement that was killed outside a transaction.
+/// The error code of a session's statement that was killed outside a transaction.
 pub(crate) const KILLED_STEP: &str = "KILLED";
 
 pub(crate) const MEMORY_LIMIT: &str = "this needs more memory than the node has for one request";
@@ -52,7 +57,7 @@ pub(crate) const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
 /// rqlite's error if a node knows of no leader.
 pub(crate) const NO_LEADER: &str = "leader not found";
 
-/// How rqlite's errors begin if the node is unavailable for a while.
+/// The prefixes of rqlite's errors that mean that the node is temporarily unavailable.
 const NOT_READY: [&str; 6] = [
     NO_LEADER,
     "leadership was not confirmed",
@@ -62,11 +67,12 @@ const NOT_READY: [&str; 6] = [
     "store not ready",
 ];
 
-/// How they begin if the write may still be applied.
+/// The prefixes of rqlite's errors after which the write may still be applied.
 const UNKNOWN: [&str; 3] = ["leadership lost", "timed out enqueuing", "context deadline exceeded"];
 
-/// Each code, its value in [`HEADER`], and its phrases. The first match counts. Servers now send
-/// the header with a lost session, so those phrases are only for older ones.
+/// Each code with its value in [`HEADER`] and its phrases, in the order of `ErrorCode`. The first
+/// match wins. Current servers send the header for a lost session, so those phrases are needed only
+/// for older servers.
 const CODES: [(ErrorCode, &str, &[&str]); 6] = [
     (ErrorCode::MemoryLimit, "memory-limit", &[MEMORY_LIMIT]),
     (ErrorCode::MemoryBusy, "memory-busy", &[MEMORY_BUSY]),
@@ -76,7 +82,7 @@ const CODES: [(ErrorCode, &str, &[&str]); 6] = [
     (ErrorCode::Killed, "killed", &[KILLED]),
 ];
 
-/// The cause of an error, where its type or its HTTP status says too little.
+/// The cause of an error whose type or HTTP status is not specific enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
     /// The work can never fit into the memory budget, so a retry is useless.
@@ -87,9 +93,10 @@ pub(crate) enum ErrorCode {
     NotUpgraded,
     /// Like `SessionLost`, for a session that had temporary tables.
     TemporaryTablesLost,
-    /// The server does not accept the baton, so the client must begin a new session.
+    /// The server does not accept the baton (the session's token), so the client must begin a new
+    /// session.
     SessionLost,
-    /// Somebody has ended the request, so it must not be repeated.
+    /// A user has killed the request, so it must not be retried.
     Killed,
 }
 

@@ -1,44 +1,48 @@
-//! Turns a wrong command line into the one that was probably meant. Nothing here runs it.
+//! Suggests the command line that the user probably meant when a program rejects the given one. The
+//! suggestion is only printed, never run.
 //!
-//! Each program has a table of rules, one a line: `PATTERN => COMMAND # NOTE`. The first rule that
-//! fits rewrites the line, until none fits. A line that begins with `=>` offers another command for
-//! the same pattern. The program then prints only the results that it would accept.
+//! Each program has a table of rules, one per line: `PATTERN => COMMAND # NOTE`. The first rule
+//! that matches rewrites the command line, and this repeats until no rule matches. A line that
+//! begins with `=>` offers another command for the preceding pattern. The program then prints only
+//! the results that it would accept.
 //!
-//! | in a pattern   | fits                                                          |
+//! | in a pattern   | matches                                                       |
 //! |----------------|---------------------------------------------------------------|
-//! | `a\|b`         | the next word, in any case                                    |
-//! | `{kind}`       | the next word, if the program reads it as that kind           |
-//! | `{rest}`       | all further words, as one                                     |
+//! | `a\|b`         | the next word, if it is one of these, ignoring case           |
+//! | `{kind}`       | the next word, if the program can read it as that kind        |
+//! | `{rest}`       | all remaining words, joined into one                          |
 //! | `-a\|--b`      | one of these options, without a value                         |
 //! | `-a\|--b=WORD` | the same with a value; WORD is one of the first two forms     |
 //! | `!-a\|--b`     | a line without these options                                  |
-//! | `.` and `..`   | the end of the words; any further words, which are dropped    |
+//! | `.` and `..`   | the end of the words; any remaining words, which are dropped  |
 //!
-//! The command replaces what fitted, and the rest of the line stays. In it, `{kind}` is what that
-//! part has read, `{kind:other}` is the same read as another kind, and `{1}` is the first word.
-//! Double quotes hold a word together. A word in capitals is for the user to fill in.
+//! The rule's command replaces what was matched, and the rest of the line is kept. In the command,
+//! `{kind}` is the value that this part of the pattern captured, `{kind:other}` is the same value
+//! read as another kind, and `{1}` is the first word. Double quotes group text into one word. A
+//! word in capitals is a placeholder for the user to fill in.
 //!
-//! A pattern of options alone translates another tool's option. It fits only if the command lacks
-//! the first one, and has all that replace it.
+//! A pattern that consists only of options translates another tool's option. It matches only if our
+//! command does not have the pattern's first option, and has all the options that replace it.
 
 use super::advice::{Advice, advice};
 
-/// Wrong letters up to which a name is suggested. Two swapped letters count as two.
+/// The largest edit distance at which a name is suggested. Two swapped letters count as two edits.
 const TYPOS_MAX: usize = 2;
 
-/// Rules that may follow each other. It ends a loop in a table.
+/// The most rules that are applied in succession. This limit ends a loop in a table.
 const REWRITES_MAX: usize = 24;
 
-/// Separates several words that a program reads in one. No word of a command line can hold it.
+/// Separates the words if `Program::read` expands one word into several. A command line cannot
+/// contain this character.
 pub(crate) const BREAK: &str = "\0";
 
-/// How a token of `init` begins. It is a secret.
+/// The prefix of a token that `init` prints. Such a token is a secret.
 pub(crate) const TOKEN_START: &str = "quorlite1.";
 
-/// Parts of the names of a URL's parameters that hold secrets.
+/// A URL parameter is treated as secret if its name contains one of these words.
 const SECRET_NAMES: [&str; 4] = ["secret", "token", "key", "password"];
 
-/// What the rules need to know of a program.
+/// Describes a program's command line to the rules.
 pub(crate) trait Program {
     fn rules(&self) -> &'static str;
 
@@ -56,7 +60,7 @@ pub(crate) trait Program {
 pub(crate) struct CommandLine {
     pub(crate) words: Vec<String>,
     pub(crate) options: Vec<LineOption>,
-    /// Whether a rule has fitted.
+    /// Whether any rule has matched.
     pub(crate) is_rewritten: bool,
     notes: Vec<&'static str>,
 }
@@ -82,16 +86,17 @@ struct Rule {
     commands: Vec<(&'static str, &'static str)>,
 }
 
-/// What a pattern has read, by the name in braces.
+/// The values that a pattern has captured, each with its name in braces.
 type Captures = Vec<(String, String)>;
 
-/// Returns what the words may mean. The program has yet to check each result.
+/// Returns the command lines that the given words may mean. The caller must still check that each
+/// is valid.
 pub(crate) fn rewrite(program: &dyn Program, given: &[String]) -> Vec<CommandLine> {
     let rules = rules(program.rules());
     follow(program, &rules, split(program, &rules, given), REWRITES_MAX)
 }
 
-/// The hints as the last lines of a message.
+/// Formats the hints as the last lines of a message. Returns `None` if there are no hints.
 pub(crate) fn text(hints: &[Hint]) -> Option<String> {
     let paragraph = |Hint { notes, command }: &Hint| {
         let (mut lines, purposes): (Vec<&str>, Vec<&str>) =
@@ -130,7 +135,7 @@ impl CommandLine {
         self.options.iter().flat_map(words).collect()
     }
 
-    /// The hint to run `program` with these words, without their secrets.
+    /// Builds the hint to run `program` with these words, with any secrets replaced.
     pub(crate) fn hint(&self, program: &str, words: &[String]) -> Hint {
         let words = words.iter().map(|word| advice!("{}", without_secrets(word)));
         let command = advice!("{}", program).and(words);
@@ -138,8 +143,9 @@ impl CommandLine {
     }
 }
 
-/// Puts a placeholder where a word has a token, a secret key, or the login or key of an address.
-/// So a word that only looks like one is never changed unnoticed.
+/// Replaces a token, a secret key, or the login or secret parameters of a URL with a visible
+/// placeholder. A word that only looks like a secret is therefore never changed without the user
+/// noticing.
 fn without_secrets(word: &str) -> String {
     let value_at = if word.starts_with('-') { word.find('=').map_or(0, |at| at + 1) } else { 0 };
     let (option, value) = word.split_at(value_at);
@@ -180,7 +186,8 @@ fn rules(table: &'static str) -> Vec<Rule> {
     rules
 }
 
-/// No option is a digit, and SQL may begin with a comment.
+/// Whether a word is an option. Negative numbers are not options, and neither is SQL that begins
+/// with a `--` comment.
 fn is_option(word: &str) -> bool {
     let name = word.split('=').next().unwrap_or_default();
     let is_number = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
@@ -188,7 +195,7 @@ fn is_option(word: &str) -> bool {
         && !name.contains(char::is_whitespace)
 }
 
-/// Tells words from options, and gives each option its usual spelling.
+/// Separates words from options, and normalises the spelling of each option.
 fn split(program: &dyn Program, rules: &[Rule], given: &[String]) -> CommandLine {
     let parts = rules.iter().flat_map(|rule| rule.pattern.split(' ')).filter(|it| is_option(it));
     let foreign: Vec<(&str, Option<&str>)> = parts
@@ -226,7 +233,8 @@ fn split(program: &dyn Program, rules: &[Rule], given: &[String]) -> CommandLine
     line
 }
 
-/// Reads `-name` for `--name` and the reverse, `-uNAME`, and a misspelt option of the command.
+/// Normalises one option: accepts `-name` for `--name` and the reverse, splits `-uNAME`, and
+/// corrects a misspelling of one of the command's options.
 fn spell<'n>(
     word: &str,
     own: &[(String, bool)],
@@ -251,6 +259,8 @@ fn spell<'n>(
     LineOption { name, value: value.map(str::to_owned), is_joined: value.is_some() }
 }
 
+/// Applies rules until none matches, and returns all results. A line is dropped if `left` rewrites
+/// are not enough.
 fn follow(
     program: &dyn Program,
     rules: &[Rule],
@@ -264,7 +274,7 @@ fn follow(
     next.into_iter().flat_map(|line| follow(program, rules, line, left)).collect()
 }
 
-/// Returns the line for each command of the rule, if the rule fits.
+/// If the rule matches, returns the rewritten line for each of its commands.
 fn apply(program: &dyn Program, rule: &Rule, line: &CommandLine) -> Option<Vec<CommandLine>> {
     let (rest, captures) = take(program, rule.pattern, line)?;
     let translates = rule.pattern.split(' ').all(|part| part.starts_with(['-', '!']));
@@ -298,7 +308,7 @@ fn apply(program: &dyn Program, rule: &Rule, line: &CommandLine) -> Option<Vec<C
     Some(lines)
 }
 
-/// Returns the line without what fits the pattern, and what the pattern has read.
+/// Matches a pattern. Returns the line without the matched parts, and the captured values.
 fn take(
     program: &dyn Program,
     pattern: &str,
@@ -349,7 +359,7 @@ fn fit(program: &dyn Program, part: &str, word: &str) -> Option<String> {
     fits.then(|| word.to_owned())
 }
 
-/// Splits a command of the table at the blanks outside of double quotes.
+/// Splits a rule's command at the spaces outside double quotes.
 fn parts(command: &str) -> Vec<String> {
     let mut is_quoted = false;
     let parts = command.split(|letter| {
@@ -359,6 +369,7 @@ fn parts(command: &str) -> Vec<String> {
     parts.filter(|part| !part.is_empty()).map(|part| part.replace('"', "")).collect()
 }
 
+/// Replaces each `{...}` in a part of a rule's command with the captured value.
 fn fill(program: &dyn Program, part: &str, captures: &Captures) -> String {
     let Some((before, (name, after))) =
         part.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
@@ -375,7 +386,7 @@ fn fill(program: &dyn Program, part: &str, captures: &Captures) -> String {
 pub(crate) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let typed = typed.to_ascii_lowercase().replace('_', "-");
     let is_near = |(typos, name): &(usize, &str)| {
-        // A further word often means something else, as `--keep-days` does beside `--keep`.
+        // An additional word often changes the meaning, as with `--keep-days` and `--keep`.
         let is_longer = typed.strip_prefix(name).is_some_and(|more| !more.contains('-'));
         let is_part = name.starts_with(&typed) || is_longer;
         *typos <= TYPOS_MAX.min(typed.len() / 2) || (is_part && typed.len() > TYPOS_MAX)
@@ -383,7 +394,8 @@ pub(crate) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> 
     names.map(|name| (distance(&typed, name), name)).filter(is_near).min().map(|(_, name)| name)
 }
 
-/// How many bytes must be added, removed or replaced to turn one text into the other.
+/// The Levenshtein distance: how many bytes must be added, removed or replaced to turn one text
+/// into the other.
 fn distance(one: &str, other: &str) -> usize {
     let mut above: Vec<usize> = (0..=other.len()).collect();
     for letter in one.bytes() {
@@ -397,7 +409,8 @@ fn distance(one: &str, other: &str) -> usize {
     above[other.len()]
 }
 
-/// Returns a line that fits each rule of a table. `sample` gives a word of a kind.
+/// Returns a matching command line for each rule of a table. `sample` supplies a word of a given
+/// kind.
 #[cfg(test)]
 pub(crate) fn samples(
     table: &'static str,

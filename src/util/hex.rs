@@ -1,6 +1,6 @@
-//! Bytes as hexadecimal digits.
+//! Encodes and decodes bytes as hexadecimal digits.
 
-/// Returns two lower-case digits a byte, as `sha256sum` prints them.
+/// Returns two lower-case digits per byte, as `sha256sum` prints them.
 pub(crate) fn encode(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -12,7 +12,8 @@ pub(crate) fn decode(digits: &str) -> Option<Vec<u8>> {
     pairs.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?)).collect()
 }
 
-/// Reads a SHA-256 that names a file. Only lower case counts, so that a file has one name.
+/// Parses a SHA-256 that is used as a file name. Only lower case is accepted, so that each file has
+/// exactly one name.
 pub(crate) fn sha256(name: &str) -> Option<[u8; 32]> {
     let is_name = name.len() == 64 && !name.bytes().any(|byte| byte.is_ascii_uppercase());
     if is_name { decode(name)?.try_into().ok() } else { None }

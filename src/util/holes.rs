@@ -1,10 +1,12 @@
-//! Recognises holes: the runs of NUL bytes that a power failure leaves in a log file.
+//! Recognises *holes* in text that is being imported: the runs of NUL bytes that a power failure
+//! leaves in a log file.
 //!
-//! After a crash, a file may have its new length without its new content. The writer then appends
-//! its next line directly after the NUL bytes, so a cut line and an intact one look like one line.
+//! After a crash, a file may have its new length without its new content. The program that writes
+//! the log then appends its next line directly after the NUL bytes, so a truncated line and an
+//! intact one look like a single line.
 //!
-//! Text may also contain NUL bytes, and `query --format csv` writes them unchanged. Quoted values,
-//! short runs and the padding at the end of a field are therefore stored, with a warning.
+//! Valid text may also contain NUL bytes, and `query --format csv` writes them unchanged. Quoted
+//! values, short runs and the padding at the end of a field are therefore imported, with a warning.
 
 /// A shorter run may be part of a value: a binary 64-bit number has up to seven NUL bytes.
 const HOLE_BYTES_MIN: usize = 8;

@@ -1,47 +1,53 @@
-//! Bugs that tests inject to check that the node simulation finds them. Other builds omit them.
+//! Deliberate bugs that tests enable, one at a time, to check that the node simulation detects
+//! them. The product code calls `planted` where each bug would occur, and that call is a constant
+//! false outside unit tests.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InjectedBug {
-    /// Requests are acknowledged although their entry came from an outdated draft and had no
-    /// effect.
+    /// Requests are acknowledged although their log entry had no effect, because it came from an
+    /// outdated draft (the leader's copy-on-write overlay in which it runs SQL).
     AcknowledgesVoidEntry,
-    /// A body that has become the database is reused when the same file is loaded again.
+    /// An uploaded file that has become the database is reused as an entry's body when the same
+    /// file is loaded again.
     UsedFileStaysBody,
     /// A transaction writes although the database has changed since it read.
     WritesOnStaleRead,
     /// A transaction shows its client data of entries that are not committed.
     ShowsUncommitted,
-    /// A COMMIT is answered when it has run in the draft.
+    /// A COMMIT is acknowledged as soon as it has run in the draft, before its entry is committed.
     CommitAnsweredEarly,
     /// The statements after the loss of a transaction commit one by one.
     LostSlipsIntoAutocommit,
     /// A COMMIT with an unknown outcome is reported as rolled back.
     UnknownCountsAsLost,
-    /// A page is used as the disk gives it.
+    /// A page is read from disk without verifying its checksum.
     ReadsUnchecked,
-    /// A start takes the checksums from what the disk holds.
+    /// At startup, the page checksums are recomputed from what is on disk.
     SumsFromDisk,
     /// A checkpoint does not save the checksums.
     SumsLostInCrash,
     /// A damaged page is replaced with the first bytes that arrive.
     RepairsUnchecked,
-    /// A clone of a running member's disk starts.
+    /// A node starts from a clone of a running member's disk.
     CloneStarts,
-    /// A node that a takeover has left out goes on.
+    /// A node that a takeover (a manual failover) has left out keeps running.
     IgnoresTakeover,
-    /// A single node with data gives way to the cluster of its flags.
+    /// A single node discards its data to join the cluster that its flags specify.
     DataGivesWay,
-    /// A node that has restored a backup by itself is not called back.
+    /// A node that has restored a backup on its own keeps that data, instead of returning to the
+    /// cluster that it belongs to.
     BackupStays,
-    /// An empty node hears only the claims in Raft's messages.
+    /// An empty node learns that it is a member only from Raft messages, and not from other
+    /// members' queries.
     IgnoresReplicas,
     /// A node answers reads before it has its data.
     ReadsWithoutData,
-    /// A change of the settings is taken although it has not seen the one before it.
+    /// A change of the settings is accepted although it is based on an outdated version.
     OverwritesSettings,
     /// A change of the settings waits for the next regular checkpoint.
     SettingsOnlyInLog,
-    /// A change of the members, such as a takeover, drops the cluster state.
+    /// A membership change, such as a takeover, drops the cluster state (users, settings and
+    /// locks).
     MembersDropState,
 }
 

@@ -1,4 +1,4 @@
-//! Small modules that every layer may use. They use no other part of the crate.
+//! Small utilities that every layer may use. They depend on no other part of the crate.
 
 pub(crate) mod advice;
 pub(crate) mod build;

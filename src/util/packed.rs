@@ -1,4 +1,5 @@
-//! Texts that the program holds in gzip form.
+//! Texts that the build script compresses with gzip and that are embedded in the program, to keep
+//! it small.
 
 pub(crate) struct PackedText(pub(crate) &'static [u8]);
 
@@ -9,7 +10,8 @@ impl PackedText {
     }
 }
 
-/// Includes a file that the build script has packed. The arguments make its path below `src`.
+/// Embeds a file that the build script has compressed. The arguments are concatenated to form its
+/// path below `src`.
 macro_rules! include_packed {
     ($($part:literal),+) => {
         $crate::util::packed::PackedText(include_bytes!(concat!(env!("OUT_DIR"), "/src/", $($part),+)))

@@ -1,30 +1,34 @@
-//! Quotes and escapes the fields of CSV and TSV, alike for the server and the client.
+//! Quotes and escapes CSV and TSV fields, so that the server and the client produce the same
+//! output.
 
 /// NULL in TSV.
 pub(crate) const TSV_NULL: &str = "\\N";
 
-/// Whether a CSV value needs quotes. They also keep text apart from NULL, which is written `null`.
+/// Whether a CSV value needs quotes. Quotes also distinguish text from NULL, which is written as
+/// the string `null`.
 pub(crate) fn needs_quotes(text: &str, null: &str) -> bool {
     text.is_empty() || text == null || text == TSV_NULL || text.contains([',', '"', '\n', '\r'])
 }
 
-/// The same for a column's name. Readers detect the separator from the header and trim its spaces.
+/// Like `needs_quotes`, for a column name. More names need quotes, because readers detect the
+/// separator from the header and trim its spaces.
 pub(crate) fn name_needs_quotes(name: &str, null: &str) -> bool {
     let has_blank = name.starts_with(' ') || name.ends_with(' ');
     needs_quotes(name, null) || has_blank || name.contains([';', '\t', '|'])
 }
 
-/// What must stand before this text, so that a spreadsheet does not run it as a formula.
+/// Returns the prefix that prevents a spreadsheet from running this text as a formula, or an empty
+/// string.
 pub(crate) fn formula_guard(text: &str) -> &'static str {
     if text.starts_with(['=', '+', '-', '@', '\t', '\r', '\n']) { "'" } else { "" }
 }
 
-/// Text as it stands between the quotes of a CSV field.
+/// Escapes text for use between the quotes of a CSV field.
 pub(crate) fn within_quotes(text: &str) -> String {
     text.replace('"', "\"\"")
 }
 
-/// Text as a TSV field.
+/// Escapes text as a TSV field.
 pub(crate) fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {

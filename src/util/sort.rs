@@ -1,7 +1,8 @@
-//! Stable sorts that share their code.
+//! Stable sorts that keep the program small.
 //!
-//! The standard library's sort is compiled again for each closure, at several kilobytes a copy.
-//! These functions sort the positions, with one copy, and need a word of memory for each item.
+//! The standard library's sort is compiled again for each closure, at several kilobytes per copy.
+//! These functions share one copy, which sorts indexes, at the cost of one word of memory for each
+//! item.
 
 use std::cmp::Ordering;
 

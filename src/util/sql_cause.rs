@@ -1,17 +1,20 @@
-//! Why a statement has failed. This is the only place that reads the message to find out.
+//! Classifies why an SQL statement has failed. This is the only module that inspects a statement's
+//! error message for that purpose.
 //!
-//! A message may quote names and values, and a trigger's `RAISE` chooses all of it. So SQLite's
-//! result code decides first. Where one code has several causes, the first words tell them apart.
-//! Only an older server sends no code. Its trigger can then imitate those words.
+//! A message may quote user-supplied names and values, and a trigger's `RAISE` can choose the whole
+//! message. SQLite's result code is therefore checked first, and the start of the message is used
+//! only to distinguish causes that share a code. Only an older server sends no code, and in that
+//! case a trigger can imitate one of these messages.
 
 use super::error_code::MEMORY_LIMIT;
 
-/// The name of the permission follows. Released clients look for these words.
+/// The prefix of the error for a missing permission, whose name follows. Released clients search
+/// for this text.
 pub(crate) const NOT_PERMITTED: &str = "not authorized: this statement needs the permission";
 pub(crate) const WRITE_IN_QUERY: &str = "attempt to change database via query operation";
 
-/// Each cause, its name in a response, and how its messages begin. `*` stands for a user's text.
-/// The first match counts.
+/// Each cause with its name in a response and the prefixes of its messages, in the order of
+/// `SqlCause`. `*` stands for user-supplied text. The first match wins.
 const CAUSES: [(SqlCause, &str, &[&str]); 13] = [
     (SqlCause::NotNull, "not-null", &["NOT NULL constraint failed"]),
     (SqlCause::Full, "full", &["database or disk is full"]),
@@ -42,14 +45,14 @@ const CAUSES: [(SqlCause, &str, &[&str]); 13] = [
     ),
 ];
 
-/// A cause on which some caller decides.
+/// A cause of failure that some caller needs to distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SqlCause {
     NotNull,
     /// The database has reached its size limit, or a table has no free row id.
     Full,
     MemoryLimit,
-    /// The user lacks a permission.
+    /// The user does not have a required permission.
     NotPermitted,
     /// No user may do this.
     Forbidden,
@@ -59,18 +62,18 @@ pub(crate) enum SqlCause {
     Incomplete,
     Syntax,
     NoTable,
-    /// An INSERT lists a column that its table lacks.
+    /// An INSERT lists a column that its table does not have.
     NoInsertColumn,
     /// The parent of a foreign key has no unique index on those columns.
     NoParentKey,
     /// A function, module, collation or tokenizer is missing.
     NoExtension,
-    /// The statement does not fit its tables in another way.
+    /// The statement does not match the schema in some other way.
     SchemaMismatch,
 }
 
 impl SqlCause {
-    /// `code` is the name of SQLite's result code, if that is known.
+    /// Classifies an error. `code` is the name of SQLite's result code, if it is known.
     pub(crate) fn of(code: Option<&str>, message: &str) -> Option<Self> {
         match code {
             Some("SQLITE_CONSTRAINT_NOTNULL") => Some(Self::NotNull),

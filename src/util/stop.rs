@@ -1,4 +1,4 @@
-//! The flag that ends background work.
+//! A shared flag that signals background work to stop.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ impl Stop {
         self.0.load(Ordering::Acquire) || self.1.as_deref().is_some_and(Self::is_set)
     }
 
-    /// A flag for a part of the work. It is set with this one, and can also be set alone.
+    /// Creates a flag for a part of the work. It counts as set when this flag is set, and can also
+    /// be set on its own.
     pub(crate) fn child(&self) -> Self {
         Self(Arc::default(), Some(Arc::new(self.clone())))
     }
@@ -29,7 +30,8 @@ impl Stop {
         if self.is_set() { Err(io::Error::other("the node is stopping")) } else { Ok(()) }
     }
 
-    /// Tells long work whether it may go on.
+    /// Returns a closure that long-running work can poll. It returns false once shutdown was
+    /// requested.
     pub(crate) fn goes_on(&self) -> impl Fn() -> bool + Send + use<> {
         let stop = self.clone();
         move || !stop.is_set()

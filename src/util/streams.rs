@@ -12,18 +12,19 @@ pub(crate) fn read(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize
     }
 }
 
-/// Reads up to the end, or until it has `bytes_max`.
+/// Reads to the end of `source`, but at most `bytes_max` bytes.
 pub(crate) fn start(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     source.take(bytes_max).read_to_end(&mut start).map(|_| start)
 }
 
-/// Makes an [`FnReader`]. With the box, the provided methods of [`Read`] are compiled only once.
+/// Creates an [`FnReader`]. The closure is boxed so that the provided methods of [`Read`] are
+/// compiled only once.
 pub(crate) fn from_fn<'f>(read: impl FnMut(&mut [u8]) -> io::Result<usize> + 'f) -> impl Read + 'f {
     FnReader::<Box<dyn FnMut(&mut [u8]) -> _>>(Box::new(read))
 }
 
-/// A reader of a function that does what [`Read::read`] does. It is `Send` if the function is.
+/// Implements [`Read::read`] with a closure. The reader is `Send` if the closure is.
 pub(crate) struct FnReader<F: FnMut(&mut [u8]) -> io::Result<usize>>(pub(crate) F);
 
 impl<F: FnMut(&mut [u8]) -> io::Result<usize>> Read for FnReader<F> {
@@ -32,8 +33,8 @@ impl<F: FnMut(&mut [u8]) -> io::Result<usize>> Read for FnReader<F> {
     }
 }
 
-/// Saves a read error, which the reader's user would wrap or discard, and returns one of the same
-/// kind.
+/// Stores a read error in `saved`, because the code that uses the reader would wrap or discard it.
+/// Returns a new error of the same kind.
 pub(crate) fn save_error(error: io::Error, saved: &mut Option<io::Error>) -> io::Error {
     let kind = error.kind();
     if kind != io::ErrorKind::Interrupted {

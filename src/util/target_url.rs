@@ -1,42 +1,46 @@
-//! The URL of a backup target, such as `s3://bucket/app?keep=7d`, and the JSON that it stands for.
+//! Parses the URL of a backup target (a destination for backups), such as
+//! `s3://bucket/app?keep=7d`, and converts it to the equivalent JSON configuration.
 //!
-//! It is accepted in place of the path of a file of targets. It holds no secret, because command
-//! lines and messages show it. No error quotes a value, which may be a secret given by mistake.
+//! Such a URL is accepted wherever the path of a targets file is. It must not contain secrets,
+//! because it appears in command lines and messages. No error quotes a parameter's value, which may
+//! be a secret that was given by mistake.
 
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
-/// The name of the backups in the folder of a URL. Stored targets depend on it.
+/// The default name of the backups in a URL's directory. Stored targets depend on it, so it must
+/// not change.
 pub(crate) const NAME_DEFAULT: &str = "quorlite.db.gz";
 
-/// How far back a URL without `keep` can restore.
+/// How long backups are retained if the URL has no `keep`.
 pub(crate) const KEEP_DEFAULT: &str = "30d";
 
-/// The time between the backups of a URL without log. It bounds the usual span to 30 backups.
+/// The time between backups if the URL turns the archive (`log`) off and sets no schedule. With the
+/// default retention, this keeps 30 backups.
 const INTERVAL_DEFAULT: &str = "24h";
 
-/// A path with such an ending names the backups themselves, as `/status` does.
+/// If a path ends in one of these, its last segment is the name of the backups, as in `/status`.
 const ENDINGS: [&str; 4] = [".gz", ".zst", ".zstd", ".age"];
 
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':');
 
-/// The parameters that become fields of `sub`.
+/// The parameters that become fields of `sub`, the JSON object with the backend's settings.
 const OF_SUB: [&str; 6] =
     ["endpoint", "region", "force_path_style", "ca_cert", "credentials_path", "storage_class"];
 
-/// Those of them that say where a bucket is.
+/// The backend parameters that specify where a bucket is.
 const OF_SERVICE: [&str; 3] = ["endpoint", "region", "force_path_style"];
 
-/// Those that become fields of `keep`.
+/// The parameters that become fields of `keep`.
 const OF_KEEP: [&str; 3] = ["daily", "weekly", "monthly"];
 
-/// Those that only `-auto-restore` takes.
+/// The parameters that only `-auto-restore` accepts.
 const OF_RESTORE: [&str; 5] = ["at", "before", "timeline", "settings", "continue_on_failure"];
 
-/// Those that a reader needs, beside `sub`.
+/// The parameters that are needed to read backups, in addition to the backend parameters.
 const OF_READER: [&str; 2] = ["name", "identity_file"];
 
 const OF_WRITER: [&str; 10] = [
@@ -57,7 +61,7 @@ const PARAMETERS: [&[&str]; 5] = [&OF_WRITER, &OF_KEEP, &OF_SUB, &OF_READER, &OF
 pub(crate) struct TargetUrl<'a> {
     /// The text before the parameters.
     place: &'a str,
-    /// The field `type`.
+    /// The value of the JSON field `type`.
     kind: &'static str,
     bucket: &'a str,
     segments: Vec<String>,
@@ -144,19 +148,21 @@ impl<'a> TargetUrl<'a> {
         self.parameters.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
     }
 
-    /// A parameter that only `-auto-restore` takes, if it has one.
+    /// Returns the name of a parameter in this URL that only `-auto-restore` accepts, if there is
+    /// one.
     pub(crate) fn restore_parameter(&self) -> Option<&'static str> {
         OF_RESTORE.into_iter().find(|name| self.value(name).is_some())
     }
 
-    /// Whether a client may follow it when a node names it. It must name no file of the client, and
-    /// no host that would get the client's token for Google.
+    /// Whether a client may safely use this URL if a node supplies it. The URL must not refer to a
+    /// credentials, key or CA file of the client, or to a host that would receive the client's
+    /// Google token.
     pub(crate) fn is_safe_from_node(&self) -> bool {
         let is_safe = |name| name == "name" || self.kind == "s3" && OF_SERVICE.contains(&name);
         self.parameters.iter().all(|(name, _)| is_safe(*name))
     }
 
-    /// The target as a file would have it.
+    /// Returns the target as it would be written in a targets file.
     pub(crate) fn to_json(&self) -> Value {
         let (sub, name) = self.sub_and_name();
         let mut target =
@@ -216,12 +222,14 @@ impl<'a> TargetUrl<'a> {
     }
 }
 
-/// The number of a retention such as `6m`. It counts minutes, but its author may mean months.
+/// Returns the number in a retention such as `6m`, which means minutes although the user may have
+/// meant months.
 pub(crate) fn bare_minutes(keep: &str) -> Option<u32> {
     keep.trim().strip_suffix('m')?.parse().ok()
 }
 
-/// The URL of the backups `name` in a `folder` such as `s3://bucket/app`. `sub` gives its fields.
+/// Builds the URL of the backups called `name` in a directory such as `s3://bucket/app`. `sub`
+/// looks up the backend's settings by name.
 pub(crate) fn of_place(
     folder: &str,
     name: &str,
@@ -238,18 +246,19 @@ pub(crate) fn of_place(
     Some(url.to_text())
 }
 
-/// Whether it begins with a scheme, known or not.
+/// Whether the text begins with a URL scheme, supported or not.
 pub(crate) fn is_url(text: &str) -> bool {
     let is_scheme = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric());
     text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
 }
 
-/// The URL that was given in place of a file.
+/// Returns `source` as a URL, if a URL was given in place of a file.
 pub(crate) fn url_in(source: &Path) -> Option<&str> {
     source.to_str().filter(|text| is_url(text))
 }
 
-/// A file, or a URL with only the parameters that a reader needs.
+/// Formats `source` for reading backups: a file's path unchanged, or a URL with only the parameters
+/// that reading needs. An invalid URL becomes the placeholder `URL`.
 pub(crate) fn reader_part(source: &Path) -> String {
     let Some(text) = url_in(source) else { return source.display().to_string() };
     let Ok(mut url) = TargetUrl::parse(text) else { return "URL".to_owned() };
@@ -257,7 +266,7 @@ pub(crate) fn reader_part(source: &Path) -> String {
     url.to_text()
 }
 
-/// A `+` stays, because a time may have one.
+/// Percent-decodes a part of a URL. A `+` is kept, because a time may contain one.
 fn decode(text: &str) -> Result<String, UrlError> {
     match percent_decode_str(text).decode_utf8() {
         Ok(plain) if !text.contains('#') && !plain.contains(char::is_control) => Ok(plain.into()),

@@ -7,7 +7,8 @@ const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Nanoseconds since 1970 as a date and time; `None` outside the years 0 to 9999.
 pub(crate) fn civil(nanoseconds: i128) -> Option<DateTime> {
-    // A `Timestamp` ends a day too early, and tables often hold 9999-12-31 for "never".
+    // `Timestamp` is not used because its range ends a day too early, and tables often use
+    // 9999-12-31 for "never".
     let since = SignedDuration::try_from_nanos_i128(nanoseconds)?;
     EPOCH.checked_add(since).ok().filter(|at| at.year() >= 0)
 }

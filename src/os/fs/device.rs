@@ -1,20 +1,23 @@
-//! Asks the kernel what a long call waits for, and whether the block device still works.
+//! Queries the kernel for what a thread in a long file call is waiting for, and whether the block
+//! device is still completing requests. `os::fs::progress` uses this to distinguish a slow disk
+//! from a hung one.
 
 use std::fs;
 
 use rustix::fs::{major, minor};
 
-/// The columns with the completed reads, writes and discards (Linux: block/stat.rst).
+/// The columns of a device's `stat` file that count completed reads, writes and discards (Linux:
+/// block/stat.rst).
 const COMPLETED_COLUMNS: [usize; 3] = [0, 4, 11];
 
-/// The fields between a thread's state and its nice value (proc_pid_stat(5)).
+/// The number of fields between a thread's state and its nice value (proc_pid_stat(5)).
 const FIELDS_BEFORE_NICE: usize = 15;
 
-/// What a thread in a file call does.
+/// The scheduling state of a thread that is inside a file call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ThreadState {
     WaitsForDevice,
-    /// It could run, but has a low priority. A busy machine may put it off for seconds.
+    /// The thread is runnable but has a low priority, so a busy machine may delay it for seconds.
     WaitsForProcessor,
     Other,
 }
@@ -37,7 +40,8 @@ impl ThreadState {
     }
 }
 
-/// `None` for a file system that names no block device, such as Btrfs, UBIFS or NFS.
+/// Returns how many requests the device has completed, or `None` for a file system that reports no
+/// block device, such as Btrfs, UBIFS or NFS.
 pub(super) fn completed_requests(device: u64) -> Option<u64> {
     let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
     fs::read_to_string(path).ok().as_deref().map(sum_completed)

@@ -1,4 +1,6 @@
-//! An open file whose calls are watched. Its methods are those of the standard library.
+//! `File` and `OpenOptions`, which mirror the types of the standard library. If the file is in the
+//! data directory, each call is *watched* (registered while it runs), so that `os::fs::progress`
+//! can detect a hung disk.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
@@ -9,15 +11,16 @@ use std::time::SystemTime;
 
 use super::progress::{RunningCall, Watch};
 
-/// The most that one call reads or writes. A slow card needs a second for it, so a long transfer
-/// does not look like a hang.
+/// The most bytes that one call reads or writes. A slow SD card needs about a second for this much,
+/// so a long transfer does not look like a hang.
 pub(super) const CALL_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(crate) struct File {
     inner: fs::File,
     watch: Watch,
-    /// Closing may wait for the disk too. This is dropped after `inner`.
+    /// Watches the closing of the file, which can also wait for the disk. This field must be
+    /// dropped after `inner`.
     closing: Option<RunningCall<'static>>,
 }
 
@@ -46,7 +49,7 @@ impl File {
         Ok(Self::new(self.inner.try_clone()?, self.watch))
     }
 
-    /// For interfaces that name the type of the standard library.
+    /// Converts to a `std::fs::File`, for interfaces that require that type.
     pub(crate) fn into_unwatched(self) -> io::Result<fs::File> {
         self.inner.try_clone()
     }
@@ -56,7 +59,8 @@ impl File {
         self.watch.call(|| call(&self.inner))
     }
 
-    /// Runs a system call that returns only when the device has answered.
+    /// Runs a system call that returns only when the device has responded, which counts as progress
+    /// of the disk.
     pub(in crate::os) fn sync_with<T>(&self, call: impl FnOnce(&fs::File) -> T) -> T {
         self.watch.sync(|| call(&self.inner))
     }
@@ -85,7 +89,7 @@ impl File {
         self.call(fs::File::metadata)
     }
 
-    /// Whether `path` is known to name another file now, or none.
+    /// Whether `path` is known to refer to a different file now, or to no file.
     pub(crate) fn has_left(&self, path: &Path) -> bool {
         match self.watch.call(|| fs::metadata(path)) {
             Ok(found) => self.metadata().is_ok_and(|own| own.ino() != found.ino()),
@@ -93,9 +97,9 @@ impl File {
         }
     }
 
-    /// Copies the rest of this file, within the kernel if it can.
+    /// Copies the rest of this file, inside the kernel if possible.
     pub(crate) fn copy_to(&self, mut to: &Self) -> io::Result<u64> {
-        // A call on two disks would not tell which of them hangs.
+        // If a single call involved two disks, a hang could not be attributed to one of them.
         if self.watch != to.watch {
             return io::copy(&mut { self }, &mut to);
         }

@@ -1,8 +1,10 @@
 //! Ends the process when a locked data directory is no longer at its path.
 //!
-//! A mount, a move or a changed link can put another directory there. A call by path would then
-//! damage that directory's data. So each call that opens or changes a file asks here first. Calls
-//! on open files need no check. A directory that is only deleted is left to `doctor`.
+//! A mount, a move or a changed symbolic link can put another directory at that path, and a call by
+//! path would then damage that directory's data. The data directory is therefore *held* open, and
+//! each call in `os::fs` that opens or changes a file first checks here that the path still leads
+//! to it. Calls on open files need no check. A directory that was deleted but not replaced does not
+//! end the process; `quorlite doctor` reports that case.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -17,15 +19,15 @@ use crate::os::process::die_of_directory;
 
 static HELD: Mutex<Vec<Arc<Directory>>> = Mutex::new(Vec::new());
 
-/// The directory is checked until this is dropped.
+/// A guard that keeps a directory under these checks until it is dropped.
 #[derive(Debug)]
 pub(crate) struct HeldDirectory(Arc<Directory>);
 
 #[derive(Debug)]
 struct Directory {
-    /// Its path as it was given, and as SQLite names it.
+    /// The path as it was given and, if it differs, the canonical path, which SQLite uses.
     names: Vec<PathBuf>,
-    /// While it is open, no other directory gets its inode number.
+    /// The open directory. While it is open, no other directory can get its inode number.
     own: RwLock<File>,
 }
 
@@ -46,12 +48,13 @@ impl Drop for HeldDirectory {
 }
 
 impl Directory {
-    /// Returns only if it is at its path, or is deleted and has no successor. True in that case.
+    /// Ends the process if the directory was moved or replaced. Returns true if it was deleted and
+    /// nothing has replaced it, and false if it is still at its path.
     fn confirm(&self) -> bool {
         let own = self.own.read().unwrap_or_else(PoisonError::into_inner);
         let mut is_deleted = false;
         for name in &self.names {
-            // Any other error fails the caller's own call too.
+            // Other errors are ignored, because the caller's own call will fail with them too.
             match Watch::of(name).call(|| (fs::metadata(name), own.metadata())) {
                 (Ok(found), Ok(held)) if !is_same(&found, &held) => {
                     stop(&format!("another directory is at {} now", name.display()), &own, &held);
@@ -69,14 +72,14 @@ impl Directory {
     }
 }
 
-/// Ends the process if `path` belongs to a held directory, but would lead elsewhere.
+/// Ends the process if `path` is inside a held directory that is no longer at its path.
 pub(crate) fn confirm_directory(path: &Path) {
     if let Some(directory) = holder_of(path) {
         directory.confirm();
     }
 }
 
-/// Like [`confirm_directory`], for a caller that does not know its path.
+/// Like [`confirm_directory`] for all held directories, for a caller that does not know the path.
 pub(crate) fn confirm_all_directories() {
     let all = lock(&HELD).clone();
     for directory in all {
@@ -84,8 +87,8 @@ pub(crate) fn confirm_all_directories() {
     }
 }
 
-/// Runs a call that creates the folder `path`. If that makes a deleted data directory anew, the new
-/// one is ours.
+/// Runs a call that creates the directory `path`. If the call recreates a deleted data directory,
+/// the new directory is held from then on.
 pub(super) fn create(path: &Path, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let Some(deleted) = holder_of(path).filter(|directory| directory.confirm()) else {
         return super::on_path(path, call);

@@ -1,9 +1,12 @@
-//! The one way to files: `std::fs`, with each call on the data directory watched.
+//! A replacement for `std::fs` through which all file access goes, so that calls on the data
+//! directory can be monitored.
 //!
-//! A disk may hang in any call. [`stalled_for`] tells that from a disk that is only slow. Files
-//! outside the data directory are not watched, because they may be on another disk.
+//! A failing disk may hang in any call. Each call on the data directory is therefore *watched*: it
+//! is registered while it runs, and [`stalled_for`] uses that to distinguish a hung disk from a
+//! slow one. Files outside the data directory are not watched, because they may be on another disk.
 //!
-//! No call opens or changes a file in a directory that has taken the data directory's place.
+//! Invariant: no call opens or changes a file in a directory that has replaced the data directory
+//! at its path, for example through a new mount. See `os::fs::held`.
 
 mod device;
 mod file;
@@ -19,7 +22,7 @@ pub(crate) use file::{File, OpenOptions};
 pub(crate) use held::{HeldDirectory, confirm_all_directories, confirm_directory};
 pub(crate) use progress::{Watch, idle_for, stalled_for, watch_directory};
 
-/// The entries of a folder.
+/// An iterator over the entries of a directory.
 pub(crate) struct ReadDir(std::fs::ReadDir, Watch);
 
 impl Iterator for ReadDir {
@@ -54,18 +57,20 @@ impl DirBuilderExt for DirBuilder {
     }
 }
 
-/// Runs a system call on `path`.
+/// Runs a system call on `path`, watching it if the path is in the data directory.
 pub(crate) fn on_path<T>(path: &Path, call: impl FnOnce() -> T) -> T {
     Watch::of(path).call(call)
 }
 
-/// Runs a system call that changes `path`.
+/// Like `on_path`, for a call that changes `path`. First checks that the data directory has not
+/// been replaced.
 fn change<T>(path: &Path, call: impl FnOnce() -> T) -> T {
     confirm_directory(path);
     on_path(path, call)
 }
 
-/// It takes no closure, so it is compiled once per result and not per caller.
+/// Like `on_path`, but with a function pointer instead of a closure, so that it is compiled once
+/// per result type and not once per caller.
 #[inline(never)]
 fn apply<'a, T>(call: fn(&'a Path) -> T, path: &'a Path) -> T {
     on_path(path, || call(path))
@@ -96,7 +101,7 @@ pub(crate) fn is_file(path: &Path) -> bool {
     apply(Path::is_file, path)
 }
 
-/// Makes durable what another program has written to a file.
+/// Syncs a file that another program has written.
 pub(crate) fn sync_foreign(file: &UnwatchedFile) -> io::Result<()> {
     file.sync_data()
 }
@@ -153,7 +158,7 @@ fn read_whole(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// For small files: it counts as one call.
+/// Use this only for small files, because the whole read is watched as a single call.
 pub(crate) fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
     apply(std::fs::read_to_string, path.as_ref())
 }
@@ -162,7 +167,8 @@ pub(crate) fn write(path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> io::Resu
     File::create(path)?.write_all(bytes.as_ref())
 }
 
-/// A new file is created with the mode of `from`. A share may refuse to change a mode.
+/// Copies a file. A new file is created with the mode of `from`, because a network share may refuse
+/// to change the mode later.
 pub(crate) fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
     let from = File::open(from)?;
     let mode = from.metadata()?.mode();

@@ -1,8 +1,12 @@
-//! Knows the running calls on the data directory, and when its disk last made progress.
+//! Detects a hung disk by tracking the running calls on the data directory and the time at which
+//! its disk last made progress.
 //!
-//! Progress is the end of a sync, or a request that the block device has completed. The end of
-//! another call proves nothing, because the page cache may have served it. A call takes no lock and
-//! makes no further system call. All nodes of one process count as being on one disk.
+//! Each call records its start time and thread in an atomic slot while it runs, which takes no lock
+//! and no additional system call. *Progress* is the end of a sync, or a request that the block
+//! device has completed. The end of any other call proves nothing, because the page cache may have
+//! served it. The disk is *stalled* for as long as a call has been waiting without progress.
+//!
+//! All nodes in one process are treated as being on the same disk.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
@@ -16,22 +20,26 @@ use rustix::time::{ClockId, clock_gettime};
 use super::device::{self, ThreadState};
 use crate::os::threads::thread_id;
 
-/// The calls that are watched at once. If there are more, the watched ones show a hang as well.
+/// How many calls can be watched at the same time. Further calls are not watched, because a hang
+/// would also show in the watched ones.
 const CALLS_MAX: usize = 128;
 
-/// The distance between the first slots that two threads try. They then share no cache line.
+/// The distance between the first slots that consecutive threads try, so that they do not share a
+/// cache line.
 const SLOT_STRIDE: usize = 9;
 
-/// The bits of a thread's ID (proc(5), `pid_max`). The other bits count 139 years in milliseconds.
+/// The bits of a slot that hold the thread ID (proc(5), `pid_max`). The remaining bits hold the
+/// start time, and suffice for 139 years of milliseconds.
 const THREAD_BITS: u32 = 22;
 const THREAD_MASK: u64 = (1 << THREAD_BITS) - 1;
 
-/// The kernel is asked about a call only after this time, so a sound disk costs no such question.
+/// The kernel is queried about a call only after this long, so that a healthy disk causes no
+/// queries.
 const ASK_AFTER_MILLISECONDS: u64 = 250;
 
 static DISK: DiskProgress = DiskProgress::new();
 
-/// The data directories, each as it was given and as SQLite names it.
+/// The data directories, each as it was given and in the canonical form that SQLite uses.
 static DIRECTORIES: RwLock<Vec<PathBuf>> = RwLock::new(Vec::new());
 
 /// The number of the device that holds the data directory.
@@ -41,7 +49,7 @@ thread_local! {
     static THREAD: u64 = thread_id() & THREAD_MASK;
 }
 
-/// Where a file is. That decides whether its calls are watched.
+/// The location of a file, which decides whether its calls are watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Watch {
     DataDirectory,
@@ -61,7 +69,8 @@ impl Watch {
         call()
     }
 
-    /// Runs a call that returns only when the device has answered.
+    /// Runs a call that returns only when the device has responded, and records its end as
+    /// progress.
     pub(crate) fn sync<T>(self, call: impl FnOnce() -> T) -> T {
         let result = self.call(call);
         if self == Self::DataDirectory {
@@ -79,7 +88,7 @@ impl Watch {
     }
 }
 
-/// A call runs until this is dropped.
+/// A guard that marks a call as running until it is dropped.
 #[derive(Debug)]
 pub(super) struct RunningCall<'a>(&'a AtomicU64);
 
@@ -89,7 +98,7 @@ impl Drop for RunningCall<'_> {
     }
 }
 
-/// Its times are in [`milliseconds`].
+/// The running calls and the last progress of the disk. Times are from [`milliseconds`].
 struct DiskProgress {
     /// The start and the thread of each running call; 0 in a free slot.
     calls: [AtomicU64; CALLS_MAX],
@@ -118,6 +127,8 @@ impl DiskProgress {
         self.progressed_at.fetch_max(now, Relaxed);
     }
 
+    /// Returns the longest time that a running call has waited without progress of the disk.
+    /// `state_of` and `completed` query the kernel, and are called only for long waits.
     fn stalled_for(
         &self,
         now: u64,
@@ -148,7 +159,7 @@ impl DiskProgress {
     }
 }
 
-/// Watches the files below `directory` that are opened from now on. It must exist.
+/// Watches the files below `directory` that are opened from now on. The directory must exist.
 pub(crate) fn watch_directory(directory: &Path) {
     #[cfg(test)]
     if crate::os::simulated::is_set() {
@@ -164,8 +175,8 @@ pub(crate) fn watch_directory(directory: &Path) {
     }
 }
 
-/// How long a call on the data directory has waited while its disk made no progress. It touches no
-/// disk itself.
+/// How long a call on the data directory has waited while its disk made no progress. This function
+/// does not access the disk itself.
 pub(crate) fn stalled_for() -> Duration {
     #[cfg(test)]
     if crate::os::simulated::is_set() {
@@ -188,7 +199,7 @@ pub(super) fn is_inside(path: &Path, directory: &Path) -> bool {
     path.strip_prefix(directory).is_ok_and(stays)
 }
 
-/// The time since the machine started. The coarse clock reads no hardware.
+/// Milliseconds since boot, from the coarse clock, which is cheap because it reads no hardware.
 fn milliseconds() -> u64 {
     let time = Duration::try_from(clock_gettime(ClockId::MonotonicCoarse)).unwrap_or_default();
     time.as_secs() * 1000 + u64::from(time.subsec_millis())

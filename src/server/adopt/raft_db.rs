@@ -1,8 +1,10 @@
-//! What rqlite's log holds after a snapshot.
+//! Reads rqlite's Raft log (`raft.db`) to find out whether writes or membership changes follow a
+//! snapshot. `quorlited adopt` needs this to know whether rqlite's database file is complete.
 //!
 //! The log is a bbolt file. Its bucket `logs` maps big-endian indexes to `MessagePack` maps, whose
-//! `Data` is a protocol buffer. The file may be damaged or hostile: no number in it is trusted,
-//! and each failure is `None`. The fields in use, little-endian, each as `offset size`:
+//! `Data` is a protocol buffer. The file may be damaged or hostile, so no number in it is trusted,
+//! and every failure yields `None`. These little-endian fields are used, each given as
+//! `offset size`:
 //!
 //! | part           | fields                                                             |
 //! |----------------|--------------------------------------------------------------------|
@@ -17,13 +19,15 @@ use std::os::unix::fs::FileExt as _;
 
 use crate::os::fs::File;
 
-/// The most that is read of a key or value. A longer entry, such as a load, counts as a write.
+/// The largest key or value that is read. A longer entry, such as an uploaded database, counts as a
+/// write.
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// Wire types of Protocol Buffers.
 const VARINT: usize = 0;
 const LENGTH_DELIMITED: usize = 2;
 
-/// What an entry means for a copy that ends before it. A later variant outweighs an earlier one.
+/// What a log entry changes. The variants are ordered by increasing significance for a database
+/// copy that does not include the entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EntryEffect {
     Nothing,
@@ -31,7 +35,8 @@ pub(super) enum EntryEffect {
     Write,
 }
 
-/// The weightiest effect of the entries after `snapshot`; `None` unless all can be read.
+/// The most significant effect of the entries after index `snapshot`. Returns `None` if an entry is
+/// missing or unreadable, unless a write was found first.
 pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<EntryEffect> {
     let log = BoltFile::open(file)?;
     let mut bucket = None;
@@ -69,7 +74,8 @@ struct BoltFile<'a> {
 }
 
 impl<'a> BoltFile<'a> {
-    /// Both heads must be sound: the older one alone would hide the last write.
+    /// Reads the newer of the two meta pages. Both must be intact, because the older one alone
+    /// would hide the last write.
     fn open(file: &'a File) -> Option<Self> {
         let log = Self { file, page_bytes: 0, root: 0 };
         let page_bytes = log.number(24, 4).filter(|bytes| *bytes > 0)?;
@@ -83,7 +89,9 @@ impl<'a> BoltFile<'a> {
         Some(Self { file, page_bytes, root })
     }
 
-    /// Gives `visit` each key with its value's offset and size, last first, while it says true.
+    /// Calls `visit` with each key and the offset and size of its value, in descending order, until
+    /// `visit` returns `Some(false)`. Returns `None` if the tree is damaged or `visit` returns
+    /// `None`.
     fn walk(
         &self,
         root: u64,
@@ -91,7 +99,7 @@ impl<'a> BoltFile<'a> {
     ) -> Option<()> {
         let (mut pages, mut seen) = (vec![root], BTreeSet::from([root]));
         while let Some(page) = pages.pop() {
-            // A page that can be read lies in the file, so no sum below overflows.
+            // A page that can be read lies within the file, so none of the sums below can overflow.
             let (kind, count) = (self.number(page.checked_add(8)?, 2)?, self.number(page + 10, 2)?);
             let elements = (1..=count).map(|position| page + 16 * position);
             if (count == 0 && seen.len() > 1) || !matches!((kind, count), (1, 1..) | (2, _)) {
@@ -131,6 +139,7 @@ impl<'a> BoltFile<'a> {
     }
 }
 
+/// Decodes one log entry and classifies it.
 fn effect_of(mut entry: &[u8]) -> Option<EntryEffect> {
     let (mut kind, mut command) = (None, None);
     for _ in 0x80..*entry.split_off_first()? {
@@ -152,7 +161,7 @@ fn effect_of(mut entry: &[u8]) -> Option<EntryEffect> {
     })
 }
 
-/// Takes the bytes of one `MessagePack` value that is no array and no map.
+/// Consumes one `MessagePack` value that is neither an array nor a map, and returns its bytes.
 fn scalar<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let tag = rest.split_off(..1)?;
     let mut length = |bytes: usize| {
@@ -171,7 +180,8 @@ fn scalar<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     rest.split_off(..bytes)
 }
 
-/// Whether each text at this path of field numbers is one `SELECT`. A compressed one is not.
+/// Whether every string at this path of protobuf field numbers is a single `SELECT`. A compressed
+/// request does not qualify.
 fn only_selects(mut message: &[u8], path: &[usize]) -> Option<bool> {
     let Some((wanted, inner)) = path.split_first() else {
         let sql = str::from_utf8(message).ok()?.trim().trim_end_matches(';');

@@ -1,7 +1,9 @@
-//! The file `setup/addresses`: the addresses that have worked, and the choice of this box's own.
+//! Stores the addresses that have worked in the file `setup/addresses`, and chooses the address
+//! that this host advertises. The `locator` thread keeps the file up to date.
 //!
-//! A box may boot long before its router. So an address gives way only to one that works, and
-//! never to a guess. Without the file, a node looks for the others anew.
+//! A host may boot long before its router, and so be without its usual address for a while. An
+//! address that has worked is therefore replaced only by another that works, never by a guess. If
+//! the file is missing, the node searches for the other members from the beginning.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,8 +18,8 @@ use crate::os::network::{self, LocalAddress};
 
 const ADDRESSES: &str = "addresses";
 
-/// Addresses of each IP version that count for a box. A host of containers may have hundreds, and
-/// each lengthens the token. The interfaces of containers come last.
+/// The most addresses of each IP version that a host offers. A host of containers may have
+/// hundreds, and each lengthens the join token. The interfaces of containers sort last.
 const ADDRESSES_MAX: usize = 8;
 
 /// A Raft address and its HTTP address.
@@ -25,7 +27,7 @@ pub(super) type AddressPair = (String, String);
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AddressBook {
-    /// The address from which this box has last reached another member.
+    /// The local address from which this host last reached another member.
     pub(super) own: Option<IpAddr>,
     pub(super) peers: BTreeMap<String, KnownPeer>,
 }
@@ -33,7 +35,7 @@ pub(super) struct AddressBook {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KnownPeer {
     pub(super) route: PeerRoute,
-    /// All addresses that it had when it last answered.
+    /// All addresses that the peer had when it last responded.
     pub(super) all: Vec<AddressPair>,
 }
 
@@ -46,7 +48,7 @@ impl SetupFolder {
         self.write(ADDRESSES, &format!("{}\n", json!(book)))
     }
 
-    /// The configuration with the addresses that a start advertises now.
+    /// The configuration with the addresses that the node would advertise if it started now.
     pub(in crate::server) fn advertising(&self, given: &Config) -> Config {
         if given.raft_advertised.is_wildcard() {
             given.advertising(&self.own_address(given).to_string())
@@ -55,6 +57,7 @@ impl SetupFolder {
         }
     }
 
+    /// Chooses the IP address to advertise, preferring the one that has worked before.
     pub(super) fn own_address(&self, given: &Config) -> IpAddr {
         let (own, worked) = (LocalAddress::all(), self.address_book().own);
         let members = given.cluster.join.iter().filter_map(|to| to.host.parse().ok());
@@ -70,7 +73,8 @@ impl SetupFolder {
         }
     }
 
-    /// The HTTP addresses for a token: those that the node has `told`, or else the last known.
+    /// The HTTP addresses to put in a join token: those that the running node has `reported`, or
+    /// else the last known ones.
     pub(super) fn token_addresses(
         &self,
         given: &Config,
@@ -91,20 +95,22 @@ impl SetupFolder {
         all
     }
 
-    /// All addresses of this box and of the other members.
+    /// All addresses of this host and of the other members.
     pub(super) fn all_addresses(&self, given: &Config) -> Vec<AddressPair> {
         let peers = self.address_book().peers.into_values().flat_map(|peer| peer.all);
         own_pairs(given).into_iter().chain(peers).collect()
     }
 }
 
-/// The address that has worked, or else another lease in its subnet.
+/// Returns `worked` if the host still has that address, or else another of its addresses in the
+/// same subnet, such as a new DHCP lease.
 pub(super) fn same_or_renewed(own: &[LocalAddress], worked: IpAddr) -> Option<IpAddr> {
     let same = own.iter().find(|it| it.ip == worked);
     Some(same.or_else(|| own.iter().find(|it| it.shares_subnet(worked)))?.ip)
 }
 
-/// The addresses that this box offers. It offers none beside one that a flag names.
+/// The addresses that this host offers to its peers. The list is empty if a flag specifies the
+/// advertised address.
 pub(super) fn offered(given: &Config) -> Vec<LocalAddress> {
     if !given.raft_advertised.is_wildcard() {
         return Vec::new();

@@ -1,4 +1,13 @@
-//! `quorlited init`, `join` and `rekey`.
+//! The commands `quorlited init`, `join` and `rekey`, which set up a data directory for a cluster
+//! with TLS and passwords.
+//!
+//! `init` creates the keys and prints a join token. `join` uses that token to fetch the keys from a
+//! member. Both check the given flags first and then store them in `setup/flags` (the *remembered
+//! flags*), and both can be repeated to change flags. If a node already runs in the directory, they
+//! send it SIGHUP and wait until it serves with the new setup. If it cannot, the old flags are
+//! restored.
+//!
+//! The logic of `rekey` is in the module of that name.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _, Write as _};
@@ -38,19 +47,20 @@ Flags come first. TOKEN is what init prints, a file that holds it, or - for stan
 quorlited help three-boxes explains init and join, and quorlited help rescue explains rekey.
 ";
 
-/// Flags that would undo the set-up, or keep other boxes from joining.
+/// Flags that are rejected, because they would undo the setup or keep other hosts from joining.
 const RESERVED: &str = "-join -bootstrap-expect -disco-mode -auth -join-as \
                         -http-verify-client -node-cert -node-key -node-ca-cert -version";
 
 /// How long a running node may take to restart and, after `join`, to become a member.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node that has not held its directory for so long has not survived its restart.
+/// A node that has not held its directory's lock for this long is assumed to have failed to
+/// restart.
 const GONE_AFTER: Duration = Duration::from_secs(15);
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Far more than the token of a hundred members. A longer file is another one.
+/// Size limit of a token file, far more than the token of a hundred members needs.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs `init` or `join`. Returns the exit code and the text for standard error.
@@ -64,7 +74,8 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
         Err(failure) => return (failure.code, failure.text),
     };
     umask(Mode::RWXG | Mode::RWXO);
-    // A token in the place of the directory must not become a name that others can read.
+    // Reject a token in the position of the directory, because it would become a directory name
+    // that others can read.
     let is_directory = |word: &OsString| {
         config::is_path(word) && JoinToken::parse(&word.to_string_lossy()).is_err()
     };
@@ -83,7 +94,7 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
     done.map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
 }
 
-/// Runs `rekey`, and returns the same as [`set_up`].
+/// Runs `rekey`. Returns the exit code and the text for standard error.
 pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
     let words: Vec<_> = arguments.iter().map(|word| word.to_str().unwrap_or_default()).collect();
     let kept = match words[..] {
@@ -108,6 +119,8 @@ pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
     run().map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
 }
 
+/// Runs `init`: prints the token on stdout and returns the remaining text. `renews` is set by
+/// `-new-token`.
 fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, SetupError> {
     let job = SetupJob::begin(directory, flags)?;
     install_if_stopped(&job.directory)?;
@@ -125,7 +138,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     let mut notes = job.repair_note();
     let mut grant = None;
     if lock_holder(&job.directory).is_some() {
-        // A refusal shows that the node serves with the set-up, as an answer does.
+        // A refusal, like a successful response, shows that the node is serving with the setup.
         let answer = job.await_node(&setup, |answer| match answer {
             Ok(_) | Err(SetupError::Refused(_) | SetupError::Removed) => Ok(answer),
             Err(why) => Err(why),
@@ -180,7 +193,8 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
         Some(setup) if setup.has_retired(&token.authority) => {
             return Err(SetupError::RetiredToken);
         }
-        // With the client's file, it may be a member that has lost its set-up.
+        // If `client.conf` exists, this may be a member that has lost its setup, which is checked
+        // below.
         None if is_used && !job.directory.join(CLIENT).exists() => {
             return Err(SetupError::HasData(job.directory));
         }
@@ -205,8 +219,9 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
     Ok(notes + &job.report(&setup))
 }
 
-/// Fails on a founder that has never had a second member. No other box has its keys, so the first
-/// of `members`, which has admitted it, is its own node or a clone.
+/// Fails on a founder (the host where `init` ran) that has never had a second member. No other host
+/// was given its keys, so the member that has admitted it, the first of `members`, must be its own
+/// node or a clone.
 fn check_not_cloned(directory: &Path, members: &[(String, String)]) -> Result<(), SetupError> {
     let Some(setup) = SetupFolder::of(directory) else { return Ok(()) };
     if !SetupFolder::is_founder(directory) || !setup.members().is_empty() {
@@ -217,8 +232,8 @@ fn check_not_cloned(directory: &Path, members: &[(String, String)]) -> Result<()
     Err(if is_itself { SetupError::OwnToken } else { SetupError::Cloned(directory.to_owned()) })
 }
 
-/// Checks that a box with a set-up still belongs to the cluster, and gives it the keys that it has
-/// missed or lost.
+/// For a host that already has a setup: checks that it still belongs to the cluster, and stores the
+/// keys that it has lost, or has missed in a `rekey`.
 fn readmit(
     directory: &Path,
     found: &DirectoryContents,
@@ -243,12 +258,14 @@ fn readmit(
     install_if_stopped(directory)
 }
 
-/// A running node restarts for new keys by itself.
+/// Installs pending keys unless a node is running. A running node restarts by itself to install
+/// them.
 fn install_if_stopped(directory: &Path) -> Result<(), SetupError> {
     if lock_holder(directory).is_some() { Ok(()) } else { SetupFolder::install_keys(directory) }
 }
 
-/// Fails if the running node has not applied one of the `given` flags, and warns of any other.
+/// Fails if the running node has not applied one of the `given` flags. Otherwise returns warnings
+/// about any other settings that are not in effect.
 fn pending_notes(own: &SetupGrant, given: &[String]) -> Result<String, SetupError> {
     let Some(pending) = &own.pending else {
         let note = "warning: the node runs an older release, which reads an edited file of \
@@ -280,7 +297,8 @@ fn read_token(word: &OsStr) -> Result<JoinToken, SetupError> {
     )
 }
 
-/// Reads the files that the flags name, and checks that this box has their addresses.
+/// Checks that a node could start: loads the files that the flags refer to, and tests that this
+/// host has their addresses.
 fn check_start(config: &Config) -> Result<(), SetupError> {
     https::check_names(config)?;
     Components::check(config.clone()).map_err(|why| SetupError::NoStart(why.to_string()))?;
@@ -291,7 +309,8 @@ fn check_start(config: &Config) -> Result<(), SetupError> {
     })
 }
 
-/// The flags of a new set-up. A box may come up long before the others, so it tries for an hour.
+/// The flags of a new setup. The node tries to join for an hour, because a host may boot long
+/// before the others.
 fn first_flags() -> String {
     format!(
         "# The flags of this node, one -name=value a line. Those of the command line override them.\n\
@@ -302,7 +321,7 @@ fn first_flags() -> String {
     )
 }
 
-/// Reads what is left of the file of flags.
+/// Reads the flags file, tolerating damage. A missing or unreadable file counts as empty.
 fn read_damaged(path: &Path) -> io::Result<String> {
     match fs::read(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
@@ -312,21 +331,23 @@ fn read_damaged(path: &Path) -> io::Result<String> {
     }
 }
 
-/// A command whose flags are checked, and that has written nothing yet.
+/// A run of one of the commands. `begin` checks the flags, and `write` then stores the setup.
 struct SetupJob {
     directory: PathBuf,
-    /// The text of the file of flags.
+    /// The new contents of the flags file.
     flags: String,
-    /// Its text before this command.
+    /// The contents of the flags file before this command; `None` for a new setup.
     old_flags: Option<String>,
-    /// What those flags give, without the files of the set-up.
+    /// The configuration that `flags` produce, without the flags that refer to the setup's own
+    /// files.
     config: Config,
 }
 
 impl SetupJob {
     fn begin(directory: &Path, given: &[String]) -> Result<Self, SetupError> {
         let directory = std::path::absolute(directory)?;
-        // The node must be able to read the files, and root must not follow that user's links.
+        // As root, become the directory's owner. The node must be able to read the files, and root
+        // must not follow that user's symlinks.
         if let Ok(found) = fs::metadata(&directory)
             && geteuid().is_root()
             && found.uid() != 0
@@ -363,16 +384,19 @@ impl SetupJob {
             return Err(SetupError::Reserved("-help".into()));
         };
         contents::check_id(&directory, config.node_id.as_deref())?;
-        // The same flag may name a file that has changed.
+        // Check even if the given flags are unchanged, because a file that they refer to may have
+        // changed.
         if old_flags.as_ref() != Some(&flags) || !given.is_empty() {
-            // The socket's user and folder may come later: systemd makes the folder at the start.
+            // The Unix socket's user and directory are not checked, because they may be created
+            // later. For example, systemd creates the directory at startup.
             ExtraConfig::new(&values).map_err(SetupError::Flags)?;
             check_start(&config)?;
         }
         Ok(Self { directory, flags, old_flags, config: *config })
     }
 
-    /// Creates the set-up from `shared`, or updates it.
+    /// Creates the setup with the files that `shared` returns, or updates an existing setup.
+    /// `members` lists the other members for `join`, and is `None` for `init`.
     fn write(
         &self,
         shared: impl FnOnce() -> Result<SetupFiles, SetupError>,
@@ -380,7 +404,7 @@ impl SetupJob {
     ) -> Result<SetupFolder, SetupError> {
         durable::create_folder(&self.directory)?;
         let old = SetupFolder::of(&self.directory);
-        // Two commands at once each build their own folder, and only one rename succeeds.
+        // Concurrent commands each build their own staging directory, and only one rename succeeds.
         let draft = SetupFolder(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
         if old.is_none() {
             durable::create_folder(&draft.0)?;
@@ -405,7 +429,7 @@ impl SetupJob {
         if old.is_none() {
             durable::rename(&draft.0, &setup.0)?;
         }
-        // A killed command leaves its draft, with keys in it.
+        // Remove the staging directories of killed commands, because they contain keys.
         for entry in fs::read_dir(&self.directory)?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let number = name.strip_prefix("setup.").and_then(|rest| rest.strip_suffix(".new"));
@@ -413,21 +437,24 @@ impl SetupJob {
                 fs::remove_dir_all(entry.path())?;
             }
         }
-        // A running node knows its address better: its command line may override the flags.
+        // Leave the address to a running node, because its command line may override the stored
+        // flags.
         if setup.local_address().is_none() || lock_holder(&self.directory).is_none() {
             setup.write_client_config(&self.config.http_address)?;
         }
         Ok(setup)
     }
 
-    /// Makes the running node apply the set-up, and waits until `judge` accepts its answer.
+    /// Makes the running node apply the setup, and polls it until `evaluate` accepts its response.
+    /// If the node cannot start with the new flags, restores the old ones.
     fn await_node<T>(
         &self,
         setup: &SetupFolder,
         judge: impl Fn(Result<SetupGrant, SetupError>) -> Result<T, SetupError>,
     ) -> Result<T, SetupError> {
         if let Some(process) = lock_holder(&self.directory) {
-            // If the signal is not allowed, the wait ends with the advice to restart.
+            // If we may not send the signal, the wait below times out with advice to restart the
+            // node.
             kill_process(process, Signal::HUP).ok();
         }
         let (began, mut seen) = (Instant::now(), Instant::now());
@@ -465,7 +492,7 @@ impl SetupJob {
         let directory = self.directory.display();
         let client =
             advice!("QUORLITE_CONFIG={} quorlite nodes", self.directory.join(CLIENT).display());
-        // Whoever needed sudo for this command cannot read these files without it.
+        // A user who needed sudo for this command also needs it to read these files.
         let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
         let password = advice!("cat {}", setup.0.join(setup.password_file()).display());
         let curl = advice!("curl --cacert {}", setup.0.join(AUTHORITY).display());

@@ -1,4 +1,8 @@
-//! Looks into a data directory without its lock, because a packaged node runs in it already.
+//! Inspects a data directory for `quorlited init` and `join`: whether it holds data, whether its
+//! node has peers, and which process runs in it.
+//!
+//! The commands use this to avoid replacing data. Nothing here takes the directory's lock, because
+//! a node installed from a package is usually already running in it.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,10 +20,10 @@ use crate::raft::EntryKind;
 use crate::storage::watermark::StoredWatermark;
 use crate::storage::{Kind, inspect};
 
-/// rqlite's log, and a database that waits to be loaded.
+/// Other files that count as data: rqlite's log, and a database that is waiting to be loaded.
 const OTHER_DATA: [&str; 2] = ["raft.db", "restore/copy"];
 
-/// How often the kernel's list of locks is read. It may skip a line while other locks change.
+/// How many times `/proc/locks` is read. One read may skip a line while other locks change.
 const LOCK_READS: usize = 5;
 
 pub(super) struct DirectoryContents {
@@ -39,7 +43,8 @@ impl DirectoryContents {
         let has_data =
             files.any(is_large) || OTHER_DATA.iter().any(|name| directory.join(name).exists());
         let mut found = Self { has_data, has_peers: false };
-        // The log may no longer hold the last write, or the last change of members.
+        // Read the checkpoint record (`db/mark`) too, because the log may no longer hold the last
+        // write or membership change.
         let mark = first_line(&directory.join("db/mark"));
         found.has_data |= mark["changed"]["index"].as_u64().is_some_and(|index| index > 0);
         let membership = mark["membership"].as_str().unwrap_or_default();
@@ -48,7 +53,8 @@ impl DirectoryContents {
         if !directory.join("raft").is_dir() {
             return Ok(found);
         }
-        // The WAL may have writes that a damaged log has lost.
+        // The watermark, which records how far the log was synced, shows writes that a damaged log
+        // has lost but the WAL may still have.
         found.has_data |=
             StoredWatermark::read(&directory.join("raft"))?.watermark().changed.index > 0;
         for piece in inspect::inspect(&directory.join("raft"))? {
@@ -69,7 +75,8 @@ impl DirectoryContents {
     }
 }
 
-/// Whether a node has run here, but alone and without a write, as that of a package does.
+/// Whether a node has run here, but alone and without any write, as is typical after installing the
+/// package.
 pub(super) fn is_unused(directory: &Path) -> io::Result<bool> {
     let DirectoryContents { has_data, has_peers } = DirectoryContents::of(directory)?;
     Ok(!has_data && !has_peers && directory.join("identity").exists())
@@ -86,7 +93,8 @@ pub(super) fn check_id(directory: &Path, wanted: Option<&str>) -> Result<(), Set
     }
 }
 
-/// Whether the node has been a member, is none of these `nodes`, and does not return by itself.
+/// Whether this node was removed from its cluster: it has been a member, is not among the current
+/// `nodes`, and did not leave voluntarily, in which case it would return by itself.
 pub(super) fn is_removed(directory: &Path, nodes: &[String]) -> bool {
     let identity = first_line(&directory.join("identity"));
     let [id, incarnation] =
@@ -97,20 +105,22 @@ pub(super) fn is_removed(directory: &Path, nodes: &[String]) -> bool {
         && !nodes.contains(&format!("{id}/{incarnation}"))
 }
 
-/// Whether the data is that of one of these `nodes`. That is known even without the identity.
+/// Whether the database belongs to one of these `nodes`. This works even if the identity file is
+/// lost.
 pub(super) fn is_member(directory: &Path, nodes: Option<&[String]>) -> bool {
     let own = owner::read(&directory.join("db"));
     nodes.into_iter().flatten().any(|node| node.rsplit('/').next() == own.as_deref())
 }
 
-/// The JSON of a file whose second line is a checksum, or null.
+/// Parses the first line of a file as JSON, ignoring the checksum on the second line. Returns null
+/// on any failure.
 fn first_line(path: &Path) -> Value {
     let text = fs::read_to_string(path).unwrap_or_default();
     serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_default()
 }
 
-/// The process that holds the directory's lock. The kernel is asked, because the number in the file
-/// may be that of a process that has ended, or of one in a container.
+/// The process that holds the directory's lock. The PID in the lock file is checked against
+/// `/proc/locks`, because it may belong to a process that has exited, or to one in a container.
 pub(super) fn lock_holder(directory: &Path) -> Option<Pid> {
     let path = directory.join("lock");
     let (named, inode) = (fs::read_to_string(&path).ok()?, fs::metadata(&path).ok()?.ino());

@@ -1,4 +1,9 @@
-//! Serves `/setup/*`: admits machines that have the join token, and stores the list of members.
+//! The running node's side of `quorlited init`, `join` and `rekey`: serves `POST /setup/*` on the
+//! HTTP address, and keeps the stored list of members up to date.
+//!
+//! `/setup/ca` returns the CA certificate to anyone. Every other request body begins with a
+//! *proof*. For `/setup/join`, that is the secret from the join token. For the other paths it is
+//! the SHA-256 of the CA's key, which only someone with access to a member's setup files can know.
 
 use std::io::Read as _;
 use std::sync::{Arc, Mutex, Once};
@@ -33,40 +38,42 @@ pub(super) const TOKEN_PATH: &str = "/setup/token";
 pub(super) const NEW_TOKEN_PATH: &str = "/setup/new-token";
 pub(super) const KEYS_PATH: &str = "/setup/keys";
 
-/// A request begins with one secret in hexadecimal digits.
+/// The maximum length of the proof, in hex digits, at the start of a request body.
 const PROOF_BYTES_MAX: u64 = 64;
 
-/// The answer to a box that has shown a secret.
+/// The response to a caller with a valid proof: the cluster's keys and members.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SetupGrant {
-    /// The Raft and HTTP address of each member, beginning with the one that answers.
+    /// The Raft and HTTP address of each member, beginning with the one that responds.
     pub(super) members: Vec<(String, String)>,
-    /// All addresses of the members. Release 0.4.0 does not tell them.
+    /// All addresses of the members. Release 0.4.0 does not send this field.
     #[serde(default)]
     pub(super) further: Vec<(String, String)>,
     pub(super) files: SetupFiles,
-    /// The Raft ids of the members. Release 0.4.0 does not tell them.
+    /// The Raft ids of the members. Release 0.4.0 does not send this field.
     #[serde(default)]
     pub(super) nodes: Option<Vec<String>>,
-    /// For the box's own commands, the settings that are not in effect. Release 0.4.0 does not
-    /// tell them.
+    /// The settings that are not in effect, for commands that run on the node's own host. Release
+    /// 0.4.0 does not send this field.
     #[serde(default)]
     pub(super) pending: Option<PendingReasons>,
 }
 
-/// Wraps the API of a node that was set up, and passes all other requests on to it.
+/// Wraps the API of a node that `init` or `join` has set up. It handles `/setup/*` and passes all
+/// other requests to the API.
 pub(in crate::server) struct SetupHandler {
     setup: SetupFolder,
     node: Handle,
     api: Arc<Api>,
+    /// This node's advertised Raft and HTTP addresses.
     own: (String, String),
     pub(in crate::server) locator: Option<Arc<Locator>>,
-    /// The remembered flags of this start.
+    /// The contents of `setup/flags` at startup.
     flags: String,
     pending: Arc<PendingSettings>,
     pub(in crate::server) secret: SecretRegister,
     keys: KeySteps,
-    /// Whether the client's file has got the owner's password since the start.
+    /// Whether `client.conf` has been switched to the owner password since startup.
     has_owner_login: Mutex<bool>,
 }
 
@@ -85,7 +92,7 @@ impl Handler for SetupHandler {
             return self.api.answer(request);
         };
         let mut proof = String::new();
-        // An unreadable body is a wrong secret.
+        // An unreadable body is treated as a wrong proof.
         request.body.by_ref().take(PROOF_BYTES_MAX).read_to_string(&mut proof).ok();
         let proof = hex::decode(&proof).unwrap_or_default();
         let answer = match path {
@@ -108,6 +115,7 @@ impl Handler for SetupHandler {
 }
 
 impl SetupHandler {
+    /// Returns `None` unless `init` or `join` has set up the data directory.
     pub(in crate::server) fn of(
         config: &Config,
         node: Handle,
@@ -128,7 +136,9 @@ impl SetupHandler {
         Some(Self { locator, setup, node, api, own, flags, pending, secret, keys, has_owner_login })
     }
 
-    /// Waits for the cluster state, because an older leader would refuse the owner's password.
+    /// Switches `client.conf` to the owner password, which still works after the admin's password
+    /// is changed. This waits until the replicated cluster state is in use, because a leader of an
+    /// older release would reject that password.
     pub(in crate::server) fn keep_client_working(&self) {
         let mut is_done = os::lock(&self.has_owner_login);
         if !*is_done && self.node.cluster_state().get().has_begun() {
@@ -137,11 +147,12 @@ impl SetupHandler {
         }
     }
 
-    /// Makes the settings of the first box the cluster's. A second call changes nothing.
+    /// After `init`, copies this host's backup targets and flags into the replicated cluster state.
+    /// Later calls change nothing.
     fn finish_founding(&self) {
         let marker = self.setup.0.join(FOUNDING);
         if marker.exists() && self.api.import_at_init() {
-            // The next poll removes a file that stays.
+            // If this fails, the next poll removes the marker.
             durable::remove(&marker).ok();
         }
         self.keep_client_working();
@@ -159,7 +170,7 @@ impl SetupHandler {
             check(proof, &self.secret.sync()?.bytes)?;
         } else {
             check(proof, &digest(&self.setup.read(AUTHORITY_KEY)?))?;
-            // The command has just changed them, and waits for the restart.
+            // The command has just changed the flags, and must wait for this node to restart.
             if self.setup.read(FLAGS)? != self.flags {
                 return Err(SetupError::OldFlags);
             }
@@ -195,8 +206,10 @@ impl SetupHandler {
         cluster.members.into_values().filter(|member| member.id != cluster.id).collect()
     }
 
-    /// Follows the membership. The list stays when the node is alone, so that it never founds a
-    /// second cluster. A new member gets the secret, which may have changed since its `join`.
+    /// Returns a task that maintains the setup files, and stores the list of other members when it
+    /// changes. The list is kept when the node is alone, so that it never founds a second cluster.
+    /// After a change, the token's secret is also synchronised, because it may have been replaced
+    /// since a new member ran `join`.
     pub(in crate::server) fn poll_task(self: Arc<Self>) -> PollTask {
         let known = Mutex::new(String::new());
         self.finish_founding();
@@ -224,6 +237,7 @@ impl SetupHandler {
     }
 }
 
+/// Compares a proof with the expected value in constant time.
 fn check(proof: &[u8], right: &[u8]) -> Result<(), SetupError> {
     if bool::from(right.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
 }

@@ -1,8 +1,10 @@
-//! The HTTPS side of a set-up: further names, the administrator's certificate, and `lan-ca.pem`.
+//! The HTTPS certificates of a node that `quorlited init` or `join` has set up: additional host
+//! names, the operator's own certificate, and `lan-ca.pem`.
 //!
-//! `ca.pem` cannot be constrained, because a box may get any name or address later. `lan-ca.pem`
-//! has the same key, and is valid only for private domains. One name outside those would make a
-//! whole certificate invalid, so the names inside them get a certificate of their own.
+//! The cluster's CA certificate, `ca.pem`, cannot have name constraints, because a host may get any
+//! name or address later. `lan-ca.pem`, which is meant for browsers, has the same key but is valid
+//! only for private domains. One name outside those domains would invalidate a whole certificate,
+//! so the private names get a separate certificate, `lan.pem`.
 
 use std::path::PathBuf;
 
@@ -18,17 +20,18 @@ const LAN_CERTIFICATE: &str = "lan.pem";
 const IDENTITY_FLAGS: [&str; 2] = ["http-cert", "http-key"];
 
 impl SetupFolder {
-    /// The files with this box's certificates and their keys, the narrowest first.
+    /// The files with this host's certificates and their keys, the most restricted first.
     pub(in crate::server) fn certificates(&self) -> Vec<PathBuf> {
         [LAN_CERTIFICATE, CERTIFICATE].map(|name| self.0.join(name)).into()
     }
 
-    /// Makes both files for private domains fit `names` and the authority's key.
+    /// Reissues `lan-ca.pem` and `lan.pem` unless they already match `names` and the CA's key.
     pub(super) fn certify_lan(&self, names: &[String]) -> Result<(), SetupError> {
         let is_wanted = |name: &&String| tls::is_private_name(name) && *name != NODE_NAME;
         let names: Vec<String> = names.iter().filter(is_wanted).cloned().collect();
         let key = self.read(AUTHORITY_KEY)?;
-        // The digest shows a new key, a damaged file, and a crash between the two writes.
+        // The digest in the first line detects a new key, a damaged file, and a crash between the
+        // two writes.
         let head = |authority: &str| {
             let origin = hex::encode(&digest(&format!("lan {key}{authority}")));
             format!("# From {origin:.16} for {}\n", names.join(" "))
@@ -44,7 +47,8 @@ impl SetupFolder {
         self.write(LAN_CERTIFICATE, &(head(&authority) + &tls::issue(&key, &names)?))
     }
 
-    /// The arguments with which curl reaches this box and gets a certificate of the authority.
+    /// The arguments with which curl reaches this node and is shown a certificate from the
+    /// cluster's CA.
     pub(super) fn curl_target(&self, config: &Config) -> String {
         let address = self.local_address().unwrap_or_default();
         if config.http_tls.identity.is_some() {
@@ -60,19 +64,20 @@ pub(super) fn further_names(config: &Config) -> impl Iterator<Item = String> {
     config.allowed_hosts.iter().filter_map(|host| tls::certifiable_name(host))
 }
 
-/// Fails if the certificate would lack a name of `-http-allow-host`.
+/// Fails if `-http-allow-host` has a name that a certificate cannot hold.
 pub(super) fn check_names(config: &Config) -> Result<(), SetupError> {
     let is_wrong = |host: &&String| *host != "*" && tls::certifiable_name(host).is_none();
     let wrong = config.allowed_hosts.iter().find(is_wrong);
     wrong.map_or(Ok(()), |host| Err(SetupError::BadName(host.clone())))
 }
 
-/// Turns an empty `-http-cert` or `-http-key` into the box's own file: `join` needs HTTPS.
+/// Completes a flag line with an empty `-http-cert` or `-http-key` with the node's issued
+/// certificate, because `join` needs HTTPS. Other lines are returned unchanged.
 pub(super) fn or_issued(line: &str) -> String {
     if sets_identity(line, "") { format!("{line}{CERTIFICATE}") } else { line.to_owned() }
 }
 
-/// Whether a flag names the box's own file, which may not exist yet.
+/// Whether a flag line refers to the node's issued certificate, which may not exist yet.
 pub(super) fn names_issued(line: &str) -> bool {
     sets_identity(line, CERTIFICATE)
 }

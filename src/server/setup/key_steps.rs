@@ -1,4 +1,8 @@
-//! A running node's part in `quorlited rekey`: the steps of `POST /setup/keys`.
+//! A running node's part in `quorlited rekey`, which replaces the cluster's keys after a host is
+//! lost or stolen.
+//!
+//! The command sends each kept member the steps of `KeyStep` in order, by `POST /setup/keys`, and
+//! gets a `KeyReport` for each. `server::setup::rekey` describes the whole procedure.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,40 +22,43 @@ use crate::settings::{CDC_OFF, ClusterState, Setting};
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum KeyStep {
+    /// Changes nothing, and only requests a report.
     Report,
-    /// Writes what is queued, and queues no more until the restart.
+    /// Executes the queued writes, and accepts no more until the restart.
     Drain,
-    /// Stores the keys, and then restarts.
+    /// Stores the new keys, after which the node restarts.
     Take(SetupFiles),
-    /// The leader removes all but the `kept` members, and sets the hashes of [`FIRST_USERS`].
+    /// The leader removes all but the `kept` members, and sets the password hashes of
+    /// [`FIRST_USERS`].
     Finish {
         kept: Vec<String>,
         hashes: [String; 2],
     },
 }
 
-/// The answer to each step. It holds no secret.
+/// The response to each step. It contains no secret.
 #[derive(Serialize, Deserialize)]
 pub(super) struct KeyReport {
     pub(super) id: String,
     pub(super) members: Vec<Member>,
-    /// Whether it has done all that [`KeyStep::Drain`] or [`KeyStep::Finish`] asks for.
+    /// Whether the node has completed the work of [`KeyStep::Drain`] or [`KeyStep::Finish`].
     pub(super) is_finished: bool,
-    /// For [`KeyStep::Report`]: why it could not store new keys, or not start again.
+    /// For [`KeyStep::Report`]: why the node would be unable to store new keys or to restart.
     pub(super) obstacle: Option<String>,
-    /// Whether its Raft address admits only certificates of the set-up's authority.
+    /// Whether the node's Raft address accepts only certificates from the cluster's CA.
     pub(super) is_guarded: bool,
     /// A line for each secret that `rekey` does not replace.
     pub(super) other_secrets: BTreeSet<String>,
 }
 
+/// Carries out the steps on this node.
 pub(super) struct KeySteps {
     setup: SetupFolder,
     node: Handle,
     api: Arc<Api>,
     is_guarded: bool,
     secrets_of_flags: BTreeSet<String>,
-    /// Held while keys are stored, so that only one of two commands gets its keys in.
+    /// Held during each step, so that only one of two concurrent commands stores its keys.
     storing: Mutex<()>,
 }
 
@@ -102,9 +109,11 @@ impl KeySteps {
         unwritable.or_else(|| Some(self.node.monitor().restart_error()?.trim_end().to_owned()))
     }
 
-    /// Returns whether all was done before. The command repeats the step until then.
+    /// Performs [`KeyStep::Finish`]. Returns `true` once this node sees the step as complete; the
+    /// command repeats the step until then.
     fn finish(&self, kept: &[String], hashes: &[String; 2]) -> Result<bool, SetupError> {
-        // The cluster's record of a user overrides the new file.
+        // Change the passwords in the replicated cluster state too, because a user's record there
+        // overrides the new users file.
         let set_passwords = |state: &mut ClusterState| {
             for (name, hash) in FIRST_USERS.into_iter().zip(hashes) {
                 ClusterUser::replace_password(state, name, hash);

@@ -1,4 +1,8 @@
-//! Restarts a node for new keys, and tells one that has missed `quorlited rekey` how to come back.
+//! Watches for the effects of `quorlited rekey`, which replaces the cluster's CA and passwords.
+//!
+//! A node that has received new keys restarts to install them. A node that missed the rekey is cut
+//! off and finds no leader. It then fetches its peers' CA certificates, and if one is unknown,
+//! tells the operator how to join again.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -11,10 +15,11 @@ use crate::os;
 use crate::server::services::PollTask;
 use crate::server::supervisor;
 
-/// The others are first asked at this poll without a leader. Most elections end sooner.
+/// The number of polls without a leader after which the peers are first checked. Most elections end
+/// sooner.
 const FIRST_POLL: u64 = 3;
 
-/// The polls until they are asked again. Each time may cost a line of the log.
+/// The number of polls between later checks. Each check may add a line to the log.
 const POLLS_BETWEEN: u64 = 60;
 
 pub(in crate::server) fn watch_keys(
@@ -35,14 +40,16 @@ pub(in crate::server) fn watch_keys(
             node.set_key_advice(None);
         } else if *polls % POLLS_BETWEEN == FIRST_POLL && asking.iter().all(JoinHandle::is_finished)
         {
-            // A box that is off must not hold up the other polls.
+            // Use a separate thread, so that an unreachable peer does not delay the other poll
+            // tasks.
             let (setup, node) = (setup.clone(), node.clone());
             *asking = os::spawn("keys", move || node.set_key_advice(advise(&setup, &cluster))).ok();
         }
     }))
 }
 
-/// Anybody can show an authority, so this only advises.
+/// Logs and returns advice if a peer presents an unknown CA. Nothing else is done, because anyone
+/// can present a CA certificate.
 fn advise(setup: &SetupFolder, cluster: &Cluster) -> Option<String> {
     let own = setup.read(AUTHORITY).ok()?;
     let is_unknown = |pem: String| {

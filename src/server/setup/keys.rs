@@ -1,7 +1,9 @@
-//! Makes the shared files of a set-up, and replaces them on one box.
+//! Creates the files that all members of a cluster share (the CA, the users and the join token's
+//! secret), and replaces them on one host after `quorlited rekey` or a repeated `join`.
 //!
-//! New keys wait in one file, and only a stopped node installs them. So a kill leaves no mixture,
-//! and no connection that the old keys have admitted reaches a process that has the new ones.
+//! New keys are first staged in a single file, and are installed only while no node is running. A
+//! kill therefore never leaves a node with a mixture of old and new keys, and no connection that
+//! was authenticated with the old keys reaches a process that has the new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,19 +23,20 @@ use crate::{os, tls};
 /// The files that the next start installs, as a JSON object.
 const NEXT_KEYS: &str = "keys.next";
 
-/// Room for that file and for the installation of its parts, with a thousand users.
+/// Enough disk space for `NEXT_KEYS` and for installing its files, with a thousand users.
 const KEYS_BYTES_MAX: usize = 256 << 10;
 
-/// The SHA-256 of each authority that this cluster has replaced, one a line.
+/// The file with the SHA-256 of each CA certificate that this cluster has replaced, one per line.
 pub(super) const RETIRED: &str = "retired";
 
-/// The users that `init` makes.
+/// The users that `init` creates.
 pub(super) const FIRST_USERS: [&str; 2] = [ADMIN, "node"];
 
-/// The texts of files by their names.
+/// Maps file names to their contents.
 pub(super) type SetupFiles = BTreeMap<String, String>;
 
-/// The shared files with a new authority, and these passwords for [`FIRST_USERS`].
+/// Generates the shared files with a new CA, and these passwords for [`FIRST_USERS`]. The new token
+/// secret supersedes `old`.
 pub(super) fn new_files(
     [admin, node]: [&str; 2],
     old: Option<TokenSecret>,
@@ -53,7 +56,7 @@ pub(super) fn new_files(
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
 
-/// An authority's line in [`RETIRED`].
+/// The line in [`RETIRED`] for a CA certificate.
 pub(super) fn retired_line(authority: &str) -> String {
     hex::encode(&digest(authority)) + "\n"
 }
@@ -67,13 +70,14 @@ impl SetupFolder {
         self.0.join(NEXT_KEYS).exists()
     }
 
-    /// Fails on a disk that is full or read-only.
+    /// Fails if the disk is too full for new keys, or read-only.
     pub(super) fn check_room_for_keys(&self) -> std::io::Result<()> {
         let trial = durable::TemporaryPath::new(durable::temporary_path(&self.0.join(NEXT_KEYS)));
         os::fs::write(&*trial, vec![0; KEYS_BYTES_MAX]).map_err(|error| durable::at(&trial, &error))
     }
 
-    /// Leaves the `given` keys for the next start. The other users of this box's file stay.
+    /// Stages the `given` keys for the next start. Additional users in this host's users file are
+    /// kept.
     pub(super) fn store_next_keys(&self, given: &SetupFiles) -> Result<(), SetupError> {
         let mut next = SetupFiles::new();
         for name in SHARED {
@@ -92,7 +96,7 @@ impl SetupFolder {
         Ok(durable::replace(&self.0.join(NEXT_KEYS), json!(next).to_string().as_bytes())?)
     }
 
-    /// Installs the keys that wait, if any. Fails while a node runs in the directory.
+    /// Installs the staged keys, if any. Fails while a node runs in the directory.
     pub(in crate::server) fn install_keys(directory: &Path) -> Result<(), SetupError> {
         let Some(setup) = Self::of(directory).filter(Self::has_next_keys) else { return Ok(()) };
         let _lock = DirectoryLock::take(directory).map_err(std::io::Error::other)?;
@@ -104,17 +108,20 @@ impl SetupFolder {
         if setup.password_file() == OWNER_PASSWORD {
             setup.use_owner_password()?;
         }
-        // `certify` renews only for other names, and no node starts without this file.
+        // Reissue the certificate now, because `certify` does so only when the names change, and no
+        // node starts without this file.
         setup.write(CERTIFICATE, &tls::issue(&setup.read(AUTHORITY_KEY)?, &[NODE_NAME.into()])?)?;
         setup.certify(&[])?;
-        // It comes last, because `join` tells by it whether a box needs the keys.
+        // Write the CA certificate last, because `join` uses it to decide whether a host still
+        // needs the keys.
         setup.write(AUTHORITY, &authority)?;
         log::info!("this box has installed the cluster's new keys");
         Ok(durable::remove(&path)?)
     }
 }
 
-/// The file of users `own`, in which [`FIRST_USERS`] have the passwords of the file `new`.
+/// Returns the users file `local`, with the passwords of [`FIRST_USERS`] taken from the file `new`;
+/// `None` if either file is invalid.
 fn with_passwords_of(own: &str, new: &str) -> Option<String> {
     let read = |text: &str| {
         let users: Vec<Map<String, Value>> =

@@ -1,10 +1,13 @@
-//! The thread `locator` keeps the boxes of `init` and `join` in contact when addresses change.
+//! The `locator` thread, which keeps nodes that `quorlited init` and `join` have set up in contact
+//! when their IP addresses change, as with DHCP.
 //!
-//! A search asks all known addresses of the members. If one is still missing, it asks the LAN. The
-//! node then calls each member where that has answered.
+//! Each *search* calls all known addresses of the members. If a member is still missing, it also
+//! tries the addresses that LAN discovery finds. The node then sends its traffic for each member to
+//! the address at which that member responded.
 //!
-//! The log lists one address for each member, as release 0.4.0 expects. If another address of this
-//! box works better, the node restarts with that one, and announces it like any move.
+//! The Raft membership lists only one address for each member, as release 0.4.0 expects. If another
+//! address of this host works better, the node restarts with that address, and announces it like
+//! any other change of address.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,27 +33,32 @@ use crate::transport::Way;
 /// The longest pause between searches while no leader is known, and writes therefore fail.
 const PAUSE_WITHOUT_LEADER: Duration = Duration::from_secs(5);
 
-/// The longest pause while a member is missing. One that comes back calls this node anyway.
+/// The longest pause while a member is missing. A member that comes back calls this node anyway.
 const PAUSE_WITH_LEADER: Duration = Duration::from_secs(30);
 
-/// The pause while all answer. Raft does not notice a broken link between two followers.
+/// The pause while all members respond. Searches continue because Raft does not notice a broken
+/// link between two followers.
 const PAUSE_AT_REST: Duration = Duration::from_mins(10);
 
-/// For how many seconds another address must be better, before one that the box still has gives
-/// way. Up to twice as many are added at random, so that the boxes seldom restart together.
+/// For how many seconds another address must be better before it replaces an address that the host
+/// still has. A random delay of up to twice this time is added, so that nodes seldom restart
+/// together.
 const BETTER_FOR_SECONDS: u64 = 10;
 
-/// Callers whose addresses are kept. Only replaced boxes can make them so many.
+/// The most callers whose addresses are kept. The limit is reached only if many hosts have been
+/// replaced.
 const CALLERS_MAX: usize = 64;
 
+/// The state that the thread shares with the request handlers.
 pub(in crate::server) struct Locator {
     setup: SetupFolder,
-    /// The configuration with its wildcards.
+    /// The configuration before its wildcard addresses are resolved.
     given: Config,
-    /// The address that this start has chosen. `None` if a flag names it.
+    /// The IP address that was chosen at startup; `None` if a flag specifies it.
     chosen: Option<IpAddr>,
     settings: ClusterSettings,
     node: Handle,
+    /// The addresses that other nodes have reported in their calls, by node id.
     callers: Mutex<BTreeMap<String, BoxAddresses>>,
 }
 
@@ -59,20 +67,23 @@ struct Search {
     locator: Arc<Locator>,
     lan: Lan,
     book: AddressBook,
-    /// These three are as the last search found them. A change starts the next one.
+    /// This and the next two fields hold the inputs of the last search. A change in any of them
+    /// starts a new search.
     own: Vec<LocalAddress>,
     contact: PeerContact,
     callers: BTreeMap<String, BoxAddresses>,
-    /// See [`BoxAddresses::change`].
+    /// A random number that changes with `local` or `contact`. It is sent to the peers, so that
+    /// they search too.
     change: u64,
     changed_at: Instant,
     due: Instant,
+    /// When to switch to a better address, if it stays better until then.
     moves_at: Option<Instant>,
     is_restarting: bool,
 }
 
 impl Locator {
-    /// Returns `None` for a node that was not set up, or that no other box can reach.
+    /// Returns `None` for a node that was not set up, or that no other host can reach.
     pub(in crate::server) fn of(
         given: &Config,
         settings: &crate::node::Settings,
@@ -95,7 +106,8 @@ impl Locator {
         Some(Arc::new(locator))
     }
 
-    /// Starts the thread, which ends with the returned task. That task renews the certificate.
+    /// Starts the thread, which runs until the returned task is dropped. The task wakes the thread,
+    /// and renews the certificate when the host's addresses change.
     pub(in crate::server) fn start(
         self: Arc<Self>,
         restart: impl Fn() + Send + 'static,
@@ -109,7 +121,8 @@ impl Locator {
             };
             offered(&given).into_iter().map(link).collect()
         };
-        // A box that has lost the key still serves, and finds the others at known addresses.
+        // A host that has lost the CA key still serves, and finds the other members at their known
+        // addresses.
         let secret = self.setup.read(AUTHORITY_KEY).unwrap_or_else(|_| os::random_name());
         let lan = Lan::on(Arc::new(links), &[secret.trim().as_bytes()], "setup")?;
         let (book, due) = (self.setup.address_book(), Instant::now());
@@ -150,7 +163,8 @@ impl Locator {
         }))
     }
 
-    /// Notes the addresses in a call `info`, and adds this box's to the answer.
+    /// Records the caller's addresses from a call to `/node/info`, and adds this host's addresses
+    /// to the response.
     pub(in crate::server) fn exchange(&self, question: &Value, answer: &mut Value) {
         let Ok(caller) = BoxAddresses::deserialize(&question[FIELD]) else { return };
         answer[FIELD] = json!(self.introduction(0));
@@ -170,10 +184,12 @@ impl Locator {
         BoxAddresses { node, all, lacks_advertised: self.lacks_advertised(), change }
     }
 
+    /// Whether the host no longer has the address that the node advertises.
     fn lacks_advertised(&self) -> bool {
         self.chosen.is_some_and(|chosen| LocalAddress::all().iter().all(|it| it.ip != chosen))
     }
 
+    /// Passes the working address of each peer to the node.
     fn publish(&self, book: &AddressBook) {
         let by_node = book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect();
         self.node.set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
@@ -181,7 +197,7 @@ impl Locator {
 }
 
 impl Search {
-    /// Takes note of what has changed since the last call.
+    /// Records what has changed since the last call, and returns whether a search is due.
     fn is_due(&mut self) -> bool {
         let Locator { node, callers, .. } = &*self.locator;
         let (own, contact) = (LocalAddress::all(), node.peer_contact());
@@ -225,6 +241,8 @@ impl Search {
         true
     }
 
+    /// Calls the known addresses, then those from LAN discovery if needed, then any new addresses
+    /// in the responses.
     fn ask_around(&self) -> Vec<Sighting> {
         let Locator { settings, node, .. } = &*self.locator;
         let way = Way { secret: settings.secret.as_ref(), tls: settings.tls.as_ref(), user: None };
@@ -261,8 +279,9 @@ impl Search {
         !self.contact.listed.is_empty() && self.contact.listed.keys().all(is_found)
     }
 
-    /// A silent member keeps its addresses. Other nodes count only while no leader is known: they
-    /// may have joined while this node was off.
+    /// Updates the address book. A member that has not responded keeps its addresses. Non-members
+    /// are recorded only while no leader is known, because they may have joined while this node was
+    /// off.
     fn record(&mut self, found: &[Sighting]) {
         let PeerContact { listed, leader, .. } = &self.contact;
         self.book.peers.retain(|id, _| listed.contains_key(id));
@@ -279,14 +298,16 @@ impl Search {
         }
     }
 
-    /// No member can confirm the address of a single box, so its default route does.
+    /// The address to advertise in a single-node cluster. No peer can confirm an address, so the
+    /// old one is kept if possible, or else the default route decides.
     fn address_alone(&self) -> Option<IpAddr> {
         let kept = self.book.own.and_then(|old| address_book::same_or_renewed(&self.own, old));
         kept.or_else(|| network::routed(&self.own, &[]))
     }
 
-    /// The address to advertise, if one has worked. Of two that reach as many members, that of
-    /// IPv4 is better, because more clients can follow a redirect to it.
+    /// The address to advertise, or `None` if no local address has reached a peer. Of two addresses
+    /// that reach equally many members, IPv4 is preferred, because more clients can follow a
+    /// redirect to it.
     fn address_among(&mut self, found: &[Sighting]) -> Option<IpAddr> {
         let (chosen, moves_at) = (self.locator.chosen?, self.moves_at.take());
         let working = Vec::from_iter(self.own.iter().filter(|it| reached_from(found, it) > 0));
@@ -296,7 +317,8 @@ impl Search {
         if best == chosen || !has_worked || self.locator.lacks_advertised() {
             return Some(best);
         }
-        // While a member is missing, a restart could cost the majority.
+        // Schedule a switch only while all members respond, because otherwise a restart could cost
+        // the majority.
         if self.is_complete(found) {
             let seconds = BETTER_FOR_SECONDS + os::random_u64() % (2 * BETTER_FOR_SECONDS);
             self.moves_at = moves_at.or(Some(Instant::now() + Duration::from_secs(seconds)));
@@ -304,7 +326,7 @@ impl Search {
         Some(if self.moves_at.is_some_and(|at| Instant::now() >= at) { best } else { chosen })
     }
 
-    /// The pause grows with the time since the last change.
+    /// The pause before the next search. It grows with the time since the last change.
     fn pause(&self, found: &[Sighting]) -> Duration {
         let longest = if self.contact.leader.is_none() || self.moves_at.is_some() {
             PAUSE_WITHOUT_LEADER

@@ -1,22 +1,28 @@
-//! `quorlited init` and `quorlited join`, and what a node that they have set up does for them.
+//! `quorlited init`, `join` and `rekey`, which set up a cluster with TLS and passwords, and the
+//! running node's support for them.
 //!
-//! Both write ordinary files for the flags that exist anyway. The folder `setup` appears by one
-//! rename, so a directory has either all of it or none. Every member holds the authority's key and
-//! can admit another box, so no box is special.
+//! `init` creates a certificate authority (CA), the first users and a secret, and prints a *join
+//! token*. On another host, `join` presents the token to a member and receives the same files. Both
+//! commands write only ordinary files for existing flags, and store those flags (the *remembered
+//! flags*) next to them, in `setup` inside the data directory.
+//!
+//! The directory `setup` is created by a single rename, so it exists either completely or not at
+//! all. Every member holds the CA's key and can admit a new host, so the cluster depends on no
+//! particular member.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `commands` | the commands |
+//! | `commands` | the commands themselves |
 //! | `requests` | the commands' requests to a node |
 //! | `token` | the join token and its secret |
-//! | `handler` | a running node's answers, and its list of members |
-//! | `https` | further names, the administrator's certificate, the constrained authority |
+//! | `handler` | a running node's responses, and its stored list of members |
+//! | `https` | additional host names, the operator's own certificate, the constrained CA |
 //! | `secret` | how the members agree on the token's secret |
-//! | `keys` | the shared files, and their replacement on one box |
+//! | `keys` | creating the shared files, and replacing them on one host |
 //! | `rekey`, `key_steps`, `key_watch` | `quorlited rekey`, and the nodes' part in it |
-//! | `spare` | the copy from which damaged files come back |
-//! | `locator`, `sightings`, `address_book` | finding the members at any of their addresses |
-//! | `contents` | what a directory holds already, and who runs in it |
+//! | `spare` | a spare copy from which damaged setup files are repaired |
+//! | `locator`, `sightings`, `address_book` | finding the members when addresses change |
+//! | `contents` | what a data directory already holds, and which process runs in it |
 
 mod address_book;
 mod commands;
@@ -57,27 +63,31 @@ const USERS: &str = "users.json";
 const PASSWORD: &str = "admin.password";
 const SECRET: &str = "token.secret";
 
-/// A second password for the name [`ADMIN`], which no command changes. It derives from the
-/// authority's key, so all members accept it, and it gives the reader of a set-up nothing new.
+/// The file with a second password for the user [`ADMIN`], which user management commands cannot
+/// change. The password is derived from the CA's key, so all members accept it, and it grants
+/// nothing new to someone who can read the setup files.
 const OWNER_PASSWORD: &str = "owner.password";
 const ADMIN: &str = "admin";
 
-/// The files that a joining box gets from a member.
+/// The files that a joining host receives from a member.
 const SHARED: [&str; 5] = [AUTHORITY, AUTHORITY_KEY, USERS, PASSWORD, SECRET];
 
-/// Exists until the first start with the set-up.
+/// A marker file that exists until the node first starts with this setup.
 const FRESH: &str = "fresh";
 
-/// Exists on the box of `init` until the cluster has its targets and flags.
+/// A marker file on the host where `init` ran, until that host's backup targets and flags have been
+/// copied into the replicated cluster state.
 const FOUNDING: &str = "founding";
 
-/// Stays on the box of `init`, whose targets and flags the cluster follows.
+/// A permanent marker file on the host where `init` ran, the *founder*. The cluster follows that
+/// host's backup targets and flags.
 const FOUNDER: &str = "founder";
 
-/// The name in every node's certificate. Nodes check it in place of an address, which may change.
+/// The name in every node's certificate. Nodes verify this name instead of an address, because
+/// addresses may change.
 const NODE_NAME: &str = "node.quorlite.internal";
 
-/// The folder with the files of a set-up.
+/// The directory `setup` inside a data directory.
 #[derive(Clone)]
 pub(super) struct SetupFolder(PathBuf);
 
@@ -100,8 +110,9 @@ impl SetupFolder {
         Self::of(directory)?.read(FLAGS).ok()
     }
 
-    /// At the first start, moves an unused cluster of one aside. A joining box would serve it while
-    /// the others are away, and a founder would skip `-auto-restore` for it.
+    /// At the first start with this setup, moves aside the data of a single-node cluster that was
+    /// never written to. Otherwise a joining host would serve that data while the other members are
+    /// unreachable, and a founder would skip `-auto-restore` because of it.
     pub(super) fn set_unused_data_aside(directory: &Path) -> Result<(), SetupError> {
         let fresh = directory.join(SETUP).join(FRESH);
         if Self::of(directory).is_none() || !fresh.exists() {
@@ -114,13 +125,15 @@ impl SetupFolder {
         Ok(durable::remove(&fresh)?)
     }
 
-    /// Makes the certificate and the client's file fit the addresses that the node has now.
+    /// Updates the node's certificate and `client.conf` for the node's current addresses.
     pub(super) fn refresh(&self, config: &Config) -> Result<(), SetupError> {
         let hosts = [&config.http_address, &config.http_advertised].map(|it| it.host.clone());
         self.certify(&https::further_names(config).chain(hosts).collect::<Vec<_>>())?;
         self.write_client_config(&config.http_address)
     }
 
+    /// Issues the node's certificate for `hosts` and this host's own names and addresses, unless
+    /// the stored certificate already has exactly these.
     fn certify(&self, hosts: &[String]) -> Result<(), SetupError> {
         let host = host_name();
         let fixed = [NODE_NAME, "localhost", "127.0.0.1", "::1", &host, &format!("{host}.local")];
@@ -136,14 +149,14 @@ impl SetupFolder {
         self.certify_lan(&names)
     }
 
-    /// Writes the client's file, or corrects its host and keeps what the operator has added.
+    /// Creates `client.conf`, or updates its `--host` and keeps what the operator has added.
     fn write_client_config(&self, listener: &Address) -> Result<(), SetupError> {
         let mut address = listener.clone();
         if address.is_wildcard() || os::network::is_absent(&address.host) {
             "localhost".clone_into(&mut address.host);
         }
         let path = self.0.with_file_name(CLIENT);
-        // A card turns a lost file into zeros.
+        // An SD card may return zeros for a file that it has lost.
         let old = fs::read_to_string(&path).ok().filter(|text| !text.contains('\0'));
         let old = old.unwrap_or_else(|| {
             format!(
@@ -165,12 +178,13 @@ impl SetupFolder {
         Ok(hex::encode(&token::digest(&format!("owner {}", self.read(AUTHORITY_KEY)?))))
     }
 
-    /// The file with which this box logs in.
+    /// The name of the password file with which clients on this host log in.
     fn password_file(&self) -> &'static str {
         if self.0.join(OWNER_PASSWORD).exists() { OWNER_PASSWORD } else { PASSWORD }
     }
 
-    /// Leaves a client's file alone if the operator has chosen another login.
+    /// Returns the text of `client.conf`, changed to use `password_file`. The text is unchanged if
+    /// the operator has chosen another user.
     fn with_own_password(&self, client: &str) -> String {
         if !client.contains(&format!("\n--user={ADMIN}\n")) {
             return client.to_owned();
@@ -178,7 +192,8 @@ impl SetupFolder {
         client.replace(&format!("{SETUP}/{PASSWORD}"), &format!("{SETUP}/{}", self.password_file()))
     }
 
-    /// Makes the client's file independent of what commands do to the user [`ADMIN`].
+    /// Switches `client.conf` to the owner password, so that it keeps working whatever commands do
+    /// to the user [`ADMIN`].
     fn use_owner_password(&self) -> Result<(), SetupError> {
         self.write(OWNER_PASSWORD, &(self.owner_password()? + "\n"))?;
         let path = self.0.with_file_name(CLIENT);
@@ -187,7 +202,7 @@ impl SetupFolder {
         Ok(if new == old { Ok(()) } else { durable::replace(&path, new.as_bytes()) }?)
     }
 
-    /// The address at which this box reaches its own node.
+    /// The address at which this host reaches its own node, according to `client.conf`.
     fn local_address(&self) -> Option<String> {
         let text = fs::read_to_string(self.0.with_file_name(CLIENT)).ok()?;
         text.lines().find_map(|line| line.strip_prefix("--host=")).map(str::to_owned)
@@ -199,7 +214,8 @@ impl SetupFolder {
             Err(error) if durable::is_bad_block(&error) => None,
             read => spare::text_of(read.map_err(|error| durable::at(&path, &error))?),
         };
-        // Passwords derive from the key, so anybody could guess those of a lost one.
+        // Treat an empty CA key as damaged, because passwords derived from it could be guessed by
+        // anyone.
         text.filter(|text| name != AUTHORITY_KEY || !text.is_empty())
             .ok_or(SetupError::Damaged(path))
     }
@@ -211,7 +227,8 @@ impl SetupFolder {
         Ok(self.without_spare(|| durable::replace(&self.0.join(name), text.as_bytes()))?)
     }
 
-    /// The error for a file that the node needs, and that only `join` can bring back.
+    /// Returns an error if a file that the node needs is damaged or missing, so that only `join`
+    /// can restore it.
     pub(super) fn loss(&self) -> Option<SetupError> {
         let names_users = |line: &str| normalised(line.trim()).contains(&format!("={USERS}"));
         let has_own_users = self.read(FLAGS).is_ok_and(|it| !it.lines().any(names_users));
@@ -224,7 +241,7 @@ impl SetupFolder {
         SHARED.into_iter().find(is_lost).map(|name| SetupError::Damaged(self.0.join(name)))
     }
 
-    /// The lines of the other members, as last seen.
+    /// The other members as last seen, one per line with their Raft and HTTP addresses.
     fn members(&self) -> String {
         self.read(MEMBERS).unwrap_or_default()
     }
@@ -235,7 +252,7 @@ pub(super) fn host_name() -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-.".contains(letter), "")
 }
 
-/// Why `init` or `join` fails. No message holds a token or a part of one.
+/// Why `init` or `join` failed. No message includes any part of a token.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum SetupError {
     #[error("{}", .0.text.trim_end())]
@@ -312,7 +329,7 @@ pub(in crate::server) enum SetupError {
     Unreachable(ureq::Error),
     #[error("it is not a member of the token's cluster, and was told no secret")]
     NotAMember,
-    /// The words of a member.
+    /// A member has refused the request with this message.
     #[error("{0}")]
     Refused(String),
     #[error("the token is wrong, or was replaced")]

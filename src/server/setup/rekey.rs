@@ -1,15 +1,18 @@
-//! `quorlited rekey`: gives new keys to the members that the operator names, and removes the rest.
+//! `quorlited rekey`, which locks out a lost or stolen host. Every member's disk holds the CA key
+//! and the passwords, so the command gives new ones to the members that the operator keeps, and
+//! removes the rest.
 //!
-//! 1. It asks the named members for a report. A majority of the voters must answer, and each
+//! 1. It requests a report from each kept member. A majority of the voters must respond, and each
 //!    must be able to restart.
-//! 2. It names the members that it will remove, and asks on a terminal. The kept ones then write
-//!    what they have queued under the old passwords.
-//! 3. It notes how to reach a member that has the new keys, so that a repetition finds all again.
-//! 4. It sends the keys to each, which restarts with them. They never enter the log, and nobody can
-//!    ask for them with the old keys.
-//! 5. Under the new keys, the leader removes the others. No lost box can undo that.
+//! 2. It prints the members that it will remove. The kept members then execute the writes that were
+//!    queued under the old passwords.
+//! 3. It saves the logins for both the old and the new keys, so that it can reach every member if
+//!    it is interrupted and run again.
+//! 4. It sends the keys to each kept member, which restarts with them. The keys never enter the
+//!    Raft log, and cannot be fetched with the old keys.
+//! 5. Under the new keys, the leader removes the other members. The lost host cannot undo that.
 //!
-//! Each repetition makes keys of its own, because it may keep fewer members.
+//! Each repeated run generates new keys again, because it may keep fewer members.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -27,13 +30,16 @@ use crate::auth::NewSecret;
 use crate::node::Member;
 use crate::storage::durable;
 
-/// The logins under all keys that members may have while a command is unfinished.
+/// The file that, during an unfinished rekey, holds a login for every set of keys that a member may
+/// have.
 const LOGINS: &str = "rekeying";
 
-/// How long the members may take to restart and elect a leader. A stop completes the archive first.
+/// How long the members may take to restart and elect a leader. Before it stops, a node finishes
+/// uploading its log archive.
 const FINISH_MAX: Duration = Duration::from_mins(3);
 
-/// How long a repetition waits for a member that may be restarting with the keys of the run before.
+/// How long a repeated run waits for a member that may be restarting with the keys of the previous
+/// run.
 const RESTART_MAX: Duration = Duration::from_secs(30);
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -81,16 +87,17 @@ pub(super) enum RekeyError {
     Setup(#[from] SetupError),
 }
 
-/// The members that the operator still has.
+/// The ids of the members that the operator keeps.
 #[derive(Default)]
 pub(super) struct KeptIds {
     all: Vec<String>,
-    /// These are never called, because the lost box could answer at their addresses.
+    /// The kept members that are switched off. They are never called, because the lost host could
+    /// respond at their addresses.
     off: Vec<String>,
 }
 
 impl KeptIds {
-    /// Reads `-keep` and `-off`. Returns `None` for any other word.
+    /// Parses `-keep` and `-off`. Returns `None` if there is any other argument.
     pub(super) fn parse(words: &[&str]) -> Option<Self> {
         let (mut kept, mut words) = (Self::default(), words.iter().copied());
         while let Some(word) = words.next() {
@@ -107,7 +114,7 @@ impl KeptIds {
     }
 }
 
-/// A kept member that has answered.
+/// A kept member that has responded, with the login that it accepts.
 struct KeptMember {
     address: String,
     login: OwnerLogin,
@@ -167,7 +174,8 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String
         + "The card has all data up to its loss. See: quorlited help rescue\n")
 }
 
-/// Returns the kept members that answer, and a line for each that does not.
+/// Contacts the kept members. Returns those that respond, and a line of text for each that does
+/// not. Fails unless they are a majority and all can restart.
 fn survey(
     own: &KeptMember,
     KeptIds { all: kept, off }: &KeptIds,
@@ -185,7 +193,8 @@ fn survey(
             absent += &format!("  {id} at {http_address}: it is named in -off\n");
             continue;
         }
-        // A load balancer could pass the keys to the lost box.
+        // Skip a member that shares its address with another, because a load balancer could pass
+        // the keys to the lost host.
         let is_shared = members.iter().any(|it| it.id != *id && it.http_address == *http_address);
         let why = match find(if id == own_id { &own.address } else { http_address }) {
             _ if is_shared && id != own_id => "another member has the same address".to_owned(),
@@ -204,7 +213,8 @@ fn survey(
         };
         absent += &format!("  {id} at {http_address}: {why}\n");
     }
-    // This box may have missed a change of members, so each list counts.
+    // Require a majority of every member's view of the membership, because this node may have
+    // missed a change.
     let has_majority = |member: &KeptMember| {
         let voters = member.report.members.iter().filter(|it| it.is_voter);
         let present = voters.clone().filter(|it| found.iter().any(|one| one.report.id == it.id));
@@ -219,8 +229,9 @@ fn survey(
     Ok((found, absent))
 }
 
-/// A read replica is easily forgotten. This asks no question, because a script may run on a
-/// terminal, and a removed member can join again.
+/// Prints the members that will be removed, because a read replica is easily forgotten. It does not
+/// ask for confirmation, because a script may run on a terminal, and a removed member can join
+/// again.
 fn announce_removal(members: &str) {
     if !members.is_empty() {
         let text = format!("These members are not named, so they will be removed:\n{members}");
@@ -229,8 +240,9 @@ fn announce_removal(members: &str) {
     }
 }
 
-/// Returns a line for each member that still has queued writes. That is no reason to stop: after an
-/// interrupted command, only new keys bring a leader back.
+/// Makes each member execute its queued writes, and returns a line for each member that still has
+/// some. That is no reason to stop, because after an interrupted rekey only new keys bring a leader
+/// back.
 fn drain_queues(members: &[KeptMember]) -> Result<String, RekeyError> {
     let mut lines = String::new();
     for member in members {
@@ -241,15 +253,17 @@ fn drain_queues(members: &[KeptMember]) -> Result<String, RekeyError> {
     Ok(lines)
 }
 
-/// Goes by the order of the ids, so that the later of two commands fails at the first member.
+/// Sends the new keys in the order of the members' ids, so that the later of two concurrent
+/// commands fails at the first member.
 fn deliver(members: &[KeptMember], files: SetupFiles) -> Result<(), RekeyError> {
     let step = KeyStep::Take(files);
     members.iter().try_for_each(|it| it.ask(&it.login, &step).map(drop))
 }
 
-/// Succeeds once all members are done. Returns the lines about their other secrets.
+/// Sends the final step to all members, and succeeds if all have completed it. Returns the lines
+/// that describe the secrets that were not replaced.
 fn finish(all: &[KeptMember], login: &OwnerLogin, step: &KeyStep) -> Result<String, RekeyError> {
-    // Any of them may lead, so none is skipped.
+    // Send to all members before checking any result, because any of them may be the leader.
     let reports: Vec<_> = all.iter().map(|it| it.ask(login, step)).collect();
     let mut secrets = BTreeSet::new();
     for report in reports {
@@ -263,6 +277,7 @@ fn finish(all: &[KeptMember], login: &OwnerLogin, step: &KeyStep) -> Result<Stri
 }
 
 impl KeptMember {
+    /// Tries each login at `address`, until one matches the member's CA.
     fn at(address: &str, logins: &[OwnerLogin]) -> Result<Self, SetupError> {
         for login in logins {
             match login.key_step(address, &KeyStep::Report) {

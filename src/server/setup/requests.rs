@@ -1,4 +1,9 @@
-//! Sends the requests of `init`, `join` and `rekey` to a running node.
+//! The client side of `/setup/*`: sends the HTTPS requests of `quorlited init`, `join` and `rekey`
+//! to a running node.
+//!
+//! A joining host does not have the cluster's CA certificate yet. It first fetches the certificate
+//! without verification, and compares it with the digest in the join token. Secrets are sent only
+//! over a connection that is verified against that CA.
 
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -18,17 +23,17 @@ use crate::outbound;
 use crate::tls::Trust;
 use crate::util::hex;
 
-/// Time limit of a request. The node may itself wait twice for a silent member.
+/// Time limit of a request. The node may itself wait twice for an unresponsive member.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 
-/// Size limit of an answer. The users file is its only large part.
+/// Size limit of a response. The users file is its only large part.
 const ANSWER_BYTES_MAX: u64 = 8 << 20;
 
 /// The head start of each address of a token over the next one (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Asks the token's members for the files of the cluster, in the order in which they answer. Of the
-/// grant's further addresses, only the one that has answered stays.
+/// Requests the cluster's files from the members in the token, in the order in which they respond.
+/// In the grant's `further` addresses, only the address that responded is kept.
 pub(super) fn request_join(token: &JoinToken) -> Result<SetupGrant, SetupError> {
     let (sender, answers) = crossbeam_channel::bounded(token.addresses.len());
     let (mut unasked, mut refusals) = (token.addresses.iter().cloned(), Vec::new());
@@ -51,7 +56,8 @@ pub(super) fn request_join(token: &JoinToken) -> Result<SetupGrant, SetupError> 
     Err(SetupError::NotAdmitted(refusals.join("\n")))
 }
 
-/// Sends the secret only over a connection that the token's authority vouches for.
+/// Sends the token's secret to `address`, but only if `authority` is the CA that the token
+/// specifies.
 fn request_join_at(
     address: &str,
     authority: &str,
@@ -63,13 +69,14 @@ fn request_join_at(
     ask(address, JOIN_PATH, &hex::encode(&token.secret), authority)
 }
 
-/// What the host at `address` claims to be its authority.
+/// Fetches the CA certificate that the host at `address` claims to use, without verifying the host.
 pub(super) fn authority_at(address: &str) -> Result<String, SetupError> {
     let anybody = Trust { trusts_any: true, ..Trust::default() };
     Ok(post(address, AUTHORITY_PATH, "", &anybody)?.1)
 }
 
-/// Knowing the authority's key shows that the caller is a member's owner.
+/// The credentials of an operator with access to a member's setup files: the CA certificate, and
+/// the digest of its key as proof.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct OwnerLogin {
     pub(super) authority: String,
@@ -86,7 +93,7 @@ impl OwnerLogin {
     }
 }
 
-/// Asks the node on this box.
+/// Sends a request to the node on this host.
 pub(super) fn own_node(setup: &SetupFolder, path: &str) -> Result<SetupGrant, SetupError> {
     let login = OwnerLogin::new(&setup.read(AUTHORITY)?, &setup.read(AUTHORITY_KEY)?);
     ask(&setup.local_address().unwrap_or_default(), path, &login.proof, &login.authority)
@@ -98,7 +105,8 @@ fn ask<T: DeserializeOwned>(
     body: &str,
     authority: &str,
 ) -> Result<T, SetupError> {
-    // `Trust` takes a file, and nothing is to be written before the admission.
+    // `Trust` needs a path, so use an in-memory file: nothing may be written to disk before the
+    // host is admitted.
     let mut file =
         File::from(memfd_create(AUTHORITY, MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
     file.write_all(authority.as_bytes())?;

@@ -1,8 +1,12 @@
-//! Keeps the token's secret, which is a register on a majority of the voters.
+//! Replicates the secret of the join token, with which a new host is admitted to the cluster.
 //!
-//! A member reads a majority before it admits a box, so a replaced token fails also on a member
-//! that was off at the time. A new secret passes only between nodes that list the same members. So
-//! it reaches no removed box, not even through a member that has missed the removal.
+//! The secret is a quorum register outside the Raft log: each member stores it in a file, and the
+//! value with the highest generation wins. A member synchronises with a majority of the voters
+//! before it admits a host, so a replaced token fails even on a member that was off during the
+//! replacement.
+//!
+//! A new secret passes only between nodes that list the same members. It therefore cannot reach a
+//! removed host, not even through a member that has missed the removal.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,10 +21,10 @@ use crate::api::forward::NodeCallError;
 use crate::node::{Handle, Member};
 use crate::os;
 
-/// How long a member may take to store the secret. That includes a sync on a slow card.
+/// How long a member may take to store the secret, including a sync on a slow SD card.
 const ASK_MAX: Duration = Duration::from_secs(3);
 
-/// The call `secret`. It names nodes by their Raft ids.
+/// The body of a call to `/node/secret`. Nodes are identified by their Raft ids.
 #[derive(Serialize, Deserialize)]
 struct SecretOffer {
     node: String,
@@ -30,8 +34,9 @@ struct SecretOffer {
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 enum SecretAnswer {
+    /// The secret that the receiver has now, which may be newer than the one offered.
     Stored(String),
-    /// One of the two nodes has yet to learn of a change of members.
+    /// One of the two nodes has not yet learned of a membership change.
     OtherMembers,
     /// The leader does not list the caller.
     Removed,
@@ -50,7 +55,8 @@ impl SecretRegister {
         Self { setup, node, api, storing: Mutex::default() }
     }
 
-    /// Gives this node's secret to all members, and takes a newer one. Needs a majority.
+    /// Offers this node's secret to all members, adopts any newer secret, and returns the result.
+    /// Fails unless a majority of the voters confirms.
     pub(super) fn sync(&self) -> Result<TokenSecret, SetupError> {
         let (node, members) = (self.node.raft_id(), self.node.raft_ids());
         let offer = &SecretOffer { node, members, secret: self.store(None)?.text() };
@@ -93,7 +99,7 @@ impl SecretRegister {
         Some(answer)
     }
 
-    /// Stores `offered` if it is newer, and returns the secret that counts.
+    /// Stores `offered` if it is newer than the stored secret, and returns the current secret.
     pub(super) fn store(&self, offered: Option<TokenSecret>) -> Result<TokenSecret, SetupError> {
         let _storing = os::lock(&self.storing);
         let stored = self.setup.read(SECRET).ok().and_then(|text| TokenSecret::parse(&text));
@@ -102,7 +108,8 @@ impl SecretRegister {
         self.setup.write(SECRET, &newest.text()).map(|()| newest)
     }
 
-    /// Answers the call `secret`, or `token` of release 0.4.0, which names no caller.
+    /// Handles a call to `/node/secret`, or to `/node/token` from release 0.4.0, which does not
+    /// identify the caller.
     pub(in crate::server) fn answer(&self, question: &Value) -> Result<Value, SetupError> {
         let store = |text| self.store(TokenSecret::parse(text)).map(|newest| newest.text());
         if let Some(secret) = question.as_str()

@@ -1,7 +1,9 @@
-//! Asks addresses who answers there, and judges the answers.
+//! Probes addresses for the `locator` thread, to find out which node responds at each, and chooses
+//! the best address for each node. One response is a *sighting*.
 //!
-//! An address proves nothing: DHCP swaps them, and every box may have the same one on a bridge for
-//! containers. Only the identity in an answer counts, and TLS vouches for that.
+//! An address does not identify a node: DHCP reassigns addresses, and every host may have the same
+//! address on a container bridge. Only the node id in a response counts, and TLS authenticates the
+//! response.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, TcpStream};
@@ -16,34 +18,38 @@ use crate::os::network::LocalAddress;
 use crate::outbound;
 use crate::transport::{self, Way};
 
-/// The field of the call `info`, and of its answer, that holds a [`BoxAddresses`].
+/// The JSON field that holds a [`HostAddresses`], in both the request and the response of
+/// `/node/info`.
 pub(super) const FIELD: &str = "box";
 
-/// Most addresses lead nowhere, and a search waits for them. This allows for one lost packet.
+/// The connect timeout. It is short because most addresses are unreachable and a search waits for
+/// all of them, but it allows for one lost packet.
 const CONNECT_MAX: Duration = Duration::from_millis(1500);
 
-/// How long a node may take to answer while its box boots.
+/// How long a node may take to respond while its host boots.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Addresses that are asked at a time. Each takes a thread.
+/// The number of addresses that are probed at a time. Each needs a thread.
 const PARALLEL_MAX: usize = 16;
 
-/// What a box says about its addresses. Release 0.4.0 says nothing.
+/// What a host reports about its addresses. Release 0.4.0 does not send this.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BoxAddresses {
     pub(super) node: String,
     pub(super) all: Vec<AddressPair>,
+    /// Whether the host no longer has the address that its node advertises.
     pub(super) lacks_advertised: bool,
-    /// Changes with the caller's network or contact, which is a reason for the others to look too.
+    /// A random number that changes when the caller's addresses or its contact with peers change,
+    /// which prompts the receiver to search too.
     pub(super) change: u64,
 }
 
-/// A node's answer at one address.
+/// A node's response at one address.
 pub(super) struct Sighting {
     pub(super) node: String,
     pub(super) route: PeerRoute,
     pub(super) all: Vec<AddressPair>,
-    /// This box's end of the connection.
+    /// This host's address on the connection.
     source: IpAddr,
 }
 
@@ -75,8 +81,9 @@ fn ask(address: &str, question: &Value, way: Way<'_>) -> Option<Sighting> {
     })
 }
 
-/// Chooses among the answers of `node`. The `listed` one goes before a clone. Its advertised
-/// address goes before the one in use, and that before any other.
+/// Chooses the best sighting of `node`. A node that advertises the `listed` address, which is the
+/// one in the Raft membership, is preferred to a clone with the same id. Among its addresses, the
+/// advertised one is best, then the one in use, then one reached by IPv4.
 pub(super) fn best<'a>(
     all: &'a [Sighting],
     node: &str,
@@ -90,7 +97,7 @@ pub(super) fn best<'a>(
     })
 }
 
-/// The number of nodes that have answered a call from this address.
+/// The number of nodes that were reached from this local address.
 pub(super) fn reached_from(all: &[Sighting], own: &LocalAddress) -> usize {
     let reached = all.iter().filter(|it| own.stands_for(it.source));
     reached.map(|it| &it.node).collect::<BTreeSet<_>>().len()

@@ -1,10 +1,13 @@
-//! Keeps a copy of the set-up in the file `spare`, and puts back what the disk has damaged.
+//! Keeps a spare copy of the setup files (keys, certificates, users and flags) in the file `spare`,
+//! and restores files that the disk has damaged.
 //!
-//! No peer can supply these files, because a box needs them to call one. A file is damaged if it
-//! cannot be read, has an erased sector, or has changed without a write. Any other change, and any
-//! removal, is the administrator's, and the copy follows it.
+//! No peer can supply these files, because a node needs them to call a peer. A file counts as
+//! damaged if it cannot be read, has an erased sector, or has different contents with an unchanged
+//! ctime. Any other change, and any removal, is taken to be the operator's, and the copy is updated
+//! to match.
 //!
-//! The copy is a line of JSON and a line with its CRC32C. It is stored at each of [`OFFSETS`].
+//! The copy is a line of JSON and a line with its CRC32C. It is stored twice, at each of
+//! [`OFFSETS`].
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
@@ -21,21 +24,22 @@ use crate::storage::durable;
 
 const NAME: &str = "spare";
 
-/// These hold the secrets of a `rekey` under way, which must go when they go.
+/// These files hold the secrets of an unfinished `rekey`, which must not outlive them in the copy.
 const NOT_COPIED: [&str; 2] = ["keys.next", "rekeying"];
 
-/// Enough for a thousand users. A larger file is none of the set-up, or is the spare.
+/// The largest file that is copied, enough for a thousand users. A larger file is not a setup file,
+/// or is the spare itself.
 const FILE_BYTES_MAX: u64 = 128 << 10;
 
-/// A longer copy would come too close to the second.
+/// The largest copy. A longer one would come too close to the second copy.
 const COPY_BYTES_MAX: u64 = 512 << 10;
 
-/// Between the two lies more than an erase block of 4 MiB.
+/// The two copies are separated by more than a flash erase block of 4 MiB.
 const OFFSETS: [u64; 2] = [0, COPY_BYTES_MAX + (4 << 20)];
 
 const SECTOR_BYTES: usize = 512;
 
-/// Two writes within this time may get one timestamp, on the coarsest file system.
+/// Two writes within this time may get the same timestamp on the coarsest file system.
 const TIMESTAMP_SECONDS: u64 = 2;
 
 type SpareFiles = BTreeMap<String, SpareFile>;
@@ -43,18 +47,19 @@ type SpareFiles = BTreeMap<String, SpareFile>;
 #[derive(PartialEq, Serialize, Deserialize)]
 struct SpareFile {
     text: String,
-    /// The file's ctime, which no program can set. `None` while a further write could keep it.
+    /// The file's ctime, which no program can set. It is `None` while the file is so recent that
+    /// another write could leave the ctime unchanged.
     changed: Option<(i64, i64)>,
 }
 
 impl SetupFolder {
-    /// Puts damaged files back. Returns a warning for each.
+    /// Restores damaged files from the spare. Returns a warning for each.
     pub(in crate::server) fn restore_damaged(&self) -> io::Result<Vec<String>> {
         let _lock = self.lock()?;
         self.restore(&self.read_spare()).map(|(_, warnings)| warnings)
     }
 
-    /// Like [`Self::restore_damaged`], and brings the spare up to date.
+    /// Like [`Self::restore_damaged`], but logs the warnings, and then brings the spare up to date.
     pub(super) fn keep_spare(&self) -> io::Result<()> {
         let (_lock, copies) = (self.lock()?, self.read_spare());
         let (files, warnings) = self.restore(&copies)?;
@@ -65,21 +70,24 @@ impl SetupFolder {
         self.write_spare(&files)
     }
 
-    /// Removes the spare before a `change`, so that no kill leaves a replaced secret in it.
+    /// Removes the spare and then runs `change`, so that a kill cannot leave a replaced secret in
+    /// the spare.
     pub(super) fn without_spare(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _lock = self.lock()?;
         durable::remove(&self.0.join(NAME)).and_then(|()| change())
     }
 
-    /// A command may change the files while the node copies them.
+    /// Locks the setup directory, because a command may change the files while the node copies
+    /// them.
     fn lock(&self) -> io::Result<File> {
         let folder = File::open(&self.0).map_err(|error| durable::at(&self.0, &error))?;
-        // NFS locks no folder. The next poll then corrects the copy.
+        // NFS cannot lock a directory. The next poll then corrects the copy.
         flock(&folder, FlockOperation::LockExclusive).ok();
         Ok(folder)
     }
 
-    /// Returns the sound files, and the warnings.
+    /// Restores damaged files. Returns all files that are now intact, and a warning for each
+    /// restored file.
     fn restore(&self, copies: &[Option<SpareFiles>]) -> io::Result<(SpareFiles, Vec<String>)> {
         let (mut files, mut warnings) = (SpareFiles::new(), Vec::new());
         for entry in fs::read_dir(&self.0)? {
@@ -124,7 +132,8 @@ impl SetupFolder {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         let file = create_private(&path)?;
-        // A gap would take no room, and so keep no distance. On a full disk it must do.
+        // Allocate the gap, because a hole in a sparse file would not separate the copies on the
+        // device. On a full disk, fall back to a hole.
         let length = OFFSETS[1] + copy.len() as u64;
         if file.call(|file| fallocate(file, FallocateFlags::empty(), 0, length)).is_err() {
             file.set_len(0)?;
@@ -135,6 +144,8 @@ impl SetupFolder {
 }
 
 impl SpareFile {
+    /// Whether a file with these contents (`None` if unreadable) and this ctime is damaged rather
+    /// than edited.
     fn shows_damage(&self, bytes: Option<&[u8]>, changed: Option<(i64, i64)>) -> bool {
         let is_erased =
             |sector: &[u8]| [0, 0xff].iter().any(|fill| sector.iter().all(|it| it == fill));
@@ -145,12 +156,14 @@ impl SpareFile {
     }
 }
 
-/// Returns `None` for what a card makes of a lost file.
+/// Decodes a file's contents. Returns `None` for invalid UTF-8 or NUL bytes, which is what an SD
+/// card returns for a lost file.
 pub(super) fn text_of(bytes: Vec<u8>) -> Option<String> {
     String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
 }
 
-/// The bytes are `None` for a bad block. Skips a file that is being written.
+/// Reads a file and its metadata. The bytes are `None` for a bad block. Returns `None` for a file
+/// that is excluded from the spare, or is being written.
 fn read_if_copied(name: &str, path: &Path) -> Option<(Option<Vec<u8>>, Metadata)> {
     let before = fs::symlink_metadata(path).ok()?;
     let is_own = name == NAME || path.extension().is_some_and(|it| it == durable::TEMPORARY);
@@ -166,13 +179,13 @@ fn read_if_copied(name: &str, path: &Path) -> Option<(Option<Vec<u8>>, Metadata)
     (stamp(&before) == stamp(&after)).then_some((bytes, after))
 }
 
-/// Replaces a file with one of the same mode.
+/// Atomically replaces a file, keeping its mode if the group stays the same.
 fn put_back(path: &Path, text: &str, old: &Metadata) -> io::Result<()> {
     let new = durable::TemporaryPath::new(durable::temporary_path(path));
     durable::unlink(&new)?;
     let file = create_private(&new)?;
     file.write_all_at(text.as_bytes(), 0)?;
-    // With another group, the old mode could open it to others.
+    // With a different group, the old mode could expose the file to other users.
     if file.metadata()?.gid() == old.gid() {
         file.set_permissions(old.permissions())?;
     }

@@ -1,7 +1,9 @@
-//! The join token, which `init` prints and `join` takes.
+//! The join token, which `quorlited init` prints and `quorlited join` accepts. It lets a new host
+//! find the cluster, verify it, and be admitted.
 //!
-//! It is `quorlite1.`, and then in base64 the SHA-256 of the CA certificate, the secret, the
-//! members' HTTP addresses and a CRC32C. The checksum tells a mistyped token from a wrong one.
+//! The token is `quorlite1.` followed by the base64 of: the SHA-256 of the CA certificate, the
+//! secret, the members' HTTP addresses, and a CRC32C. The checksum distinguishes a mistyped token
+//! from a wrong one.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,19 +13,20 @@ use super::SetupError;
 use crate::os;
 use crate::util::hex;
 
-/// How a token of any version begins.
+/// The prefix of a token of any version.
 pub(super) const TOKEN_NAME: &str = "quorlite";
 const PREFIX: &str = "quorlite1.";
-/// 128 bits cannot be guessed, so wrong attempts need no delay.
+/// 128 bits cannot be guessed, so wrong attempts need not be throttled.
 const SECRET_BYTES: usize = 16;
 
 pub(super) struct JoinToken {
+    /// The SHA-256 of the CA certificate.
     pub(super) authority: [u8; 32],
     pub(super) secret: [u8; SECRET_BYTES],
     pub(super) addresses: Vec<String>,
 }
 
-/// The secret of the token. Of two, the greater one counts.
+/// The secret of the token. The greater of two secrets, by generation first, is the current one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TokenSecret {
     generation: u64,
@@ -39,7 +42,7 @@ impl JoinToken {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, SetupError> {
-        // A terminal or a mail may have folded the line.
+        // A terminal or an email may have wrapped the line.
         let text: String = text.split_whitespace().collect();
         let (version, rest) = text.split_once('.').ok_or(SetupError::MalformedToken)?;
         let number = version.strip_prefix(TOKEN_NAME).and_then(|it| it.parse::<u8>().ok());
@@ -63,7 +66,7 @@ impl JoinToken {
 }
 
 impl TokenSecret {
-    /// Returns a random secret that outranks `old`.
+    /// Returns a random secret that supersedes `old`.
     pub(super) fn after(old: Option<Self>) -> Self {
         let mut bytes = [0; SECRET_BYTES];
         os::fill_random(&mut bytes);
