@@ -1,4 +1,5 @@
-//! A node inside the test's own process. It changes that process, so this program has one test.
+//! Tests a node that is embedded in the test's own process. A node changes the state of the whole
+//! process, so this test binary has only one test.
 
 use std::ffi::OsString;
 use std::net::TcpListener;
@@ -9,9 +10,10 @@ use std::time::Duration;
 use quorlite::config::{Config, Parsed};
 use quorlite::server::{self, Server};
 
-/// Between two looks at a node that is starting.
+/// The interval at which a starting node is polled.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
+/// Returns the error with which `Server::start` rejects `arguments`.
 fn refusal(arguments: &[String]) -> String {
     Server::start(arguments).err().expect("it is refused").to_string()
 }
@@ -29,7 +31,8 @@ fn caught_signals() -> u64 {
     u64::from_str_radix(mask.trim(), 16).expect("it is a number")
 }
 
-/// `run` must obey `-http-socket`, for which `Config` has no field.
+/// Starts a node with `server::run`, waits until `socket` accepts connections, and stops the node.
+/// This checks that `run` obeys `-http-socket`, for which `Config` has no field.
 fn run_until_it_serves(arguments: &[String], socket: &Path) {
     let parsed = Config::from_arguments(arguments.iter().map(OsString::from));
     let Ok(Parsed::Start(config)) = parsed else { panic!("{arguments:?} start a node") };

@@ -1,4 +1,5 @@
-//! Tests that call the library's public modules, and the rules of the source tree.
+//! The test binary for tests that call the library's public modules, and for the checks of the
+//! source tree (`tidy`).
 
 mod database;
 mod files;

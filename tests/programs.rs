@@ -1,7 +1,9 @@
-//! Tests that run `quorlited` and `quorlite`, and see them only from outside.
+//! The test binary for tests that run `quorlited` and `quorlite` and observe them only from
+//! outside.
 //!
-//! They are apart from the tests of the library, because plain SQLite is their judge. The library
-//! changes settings of SQLite that hold for a whole process.
+//! These tests are separate from those of the library because they use plain SQLite as their
+//! reference implementation, and the library changes SQLite settings that apply to the whole
+//! process.
 
 mod backups;
 mod checker;

@@ -1,4 +1,5 @@
-//! A real S3 server that checks signatures, behind a proxy (`FaultProxy`) that injects faults.
+//! A test fixture for the S3 backend: a real S3 server that checks signatures, behind a proxy
+//! (`FaultProxy`) that records requests and injects faults.
 //!
 //! The proxy forwards each request on a new connection unless a fault rule matches. It leaves the
 //! `Host` header unchanged, because the signature covers it.
@@ -29,7 +30,7 @@ const START_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Bucket {
     process: Child,
     root: TempDir,
-    /// The address behind the proxy.
+    /// The address of the S3 server itself, which bypasses the proxy.
     pub(crate) server: SocketAddr,
     pub(crate) proxy: FaultProxy,
 }
@@ -319,6 +320,7 @@ impl Shared {
     }
 }
 
+/// Runs `work` on a detached thread.
 pub(crate) fn start(work: impl FnOnce() + Send + 'static) {
     drop(quorlite::os::spawn("door", work).expect("there is a thread to be had"));
 }

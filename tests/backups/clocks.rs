@@ -1,4 +1,5 @@
-//! Clock jumps of years: SQL follows them, backups continue, and the latest is kept.
+//! Tests clock jumps of years. The time in SQL follows the clock unless the clock is evidently
+//! unset, backups continue, and retention keeps the latest backup.
 
 use serde_json::json;
 

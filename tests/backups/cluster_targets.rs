@@ -1,4 +1,5 @@
-//! Targets that the cluster keeps: `quorlite backups add`, and how they combine with a box's file.
+//! Tests backup targets that are stored in the replicated cluster state by `quorlite backups add`,
+//! and how they combine with the targets in a node's `-auto-backup` file.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +14,8 @@ use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 
-/// Returns whether the client has succeeded, and all that it has printed.
+/// Runs the client against `node`. Returns whether it succeeded, and its standard output followed
+/// by its standard error.
 pub(super) fn client(node: &Server, arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(client_program());
     command.env_clear().env("HOME", node.scratch()).env("OF_CLIENT", "client");
@@ -37,7 +39,8 @@ pub(super) fn fails(node: &Server, arguments: &[&str], words: &str) {
     assert!(!is_ok && said.contains(words), "{said}");
 }
 
-/// Repeats a command until it says this, because the leader may change.
+/// Repeats a command until its output contains `words`, because the leader may change. Returns
+/// whether that last run succeeded.
 pub(super) fn at_last(node: &Server, arguments: &[&str], words: &str) -> bool {
     eventually(words, WAIT_MAX, || {
         let (is_ok, said) = client(node, arguments);

@@ -1,4 +1,5 @@
-//! Backups with three nodes: the leader takes them, and the next leader continues.
+//! Tests scheduled backups in a cluster of three nodes: only the leader takes them, and the next
+//! leader continues where it stopped.
 
 use std::fs;
 

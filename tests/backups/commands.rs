@@ -1,4 +1,5 @@
-//! Backups piped to a command, which must read all its input and exit successfully in time.
+//! Tests the command backend, which pipes each backup to a user's command. A backup succeeds only
+//! if the command reads all of its input and exits successfully within the timeout.
 
 use std::fs;
 use std::path::Path;
@@ -99,7 +100,8 @@ fn a_command_never_takes_a_part_for_the_whole() {
             let part = fs::metadata(target.beside("copy.new")).ok()?;
             (part.len() > 100_000).then_some(())
         });
-        // Until now, a whole backup of the empty table could have replaced this file.
+        // Write the marker only now, because until now a complete backup of the empty table could
+        // have replaced it.
         fs::write(&copy, "good").expect("a file can be written");
         server.terminate(signal);
         let id = fs::read_to_string(&id).expect("it is there");
@@ -148,7 +150,7 @@ fn old_copies_are_removed_by_a_command_also_after_a_restart() {
     let more: Value = json!({ "timestamp": true, "keep": { "count": 2 } });
     let mut server = server(&target.exec_config(&sub, &more));
     await_backup(&server);
-    // A first backup may have come before the table.
+    // The sequence number is not fixed, because a first backup may have preceded the table.
     let before = status(&server)["sequence"].as_u64().expect("a number");
     server.restart();
     for turn in 0..3 {

@@ -1,4 +1,5 @@
-//! An invalid configuration file aborts startup, and the last log line gives the reason.
+//! Tests the validation of the `-auto-backup` file. An invalid file aborts startup, and the last
+//! log line gives the reason.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Kills during a backup: after the next run the target holds only complete, catalogued backups.
+//! Kills the server at random times during backups, and checks that after the next backup the
+//! target holds only complete backups, all of which are listed in its catalogue.
 
 use std::time::Duration;
 

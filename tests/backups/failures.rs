@@ -1,4 +1,5 @@
-//! Failing targets: the node keeps running, reports the error, retries with backoff and recovers.
+//! Tests targets that fail: the node must keep running, report the error, retry with backoff, and
+//! recover when the target does.
 
 use std::fs;
 use std::time::Duration;
@@ -54,7 +55,8 @@ fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
     let server = server(&target.config(&json!({})));
     server.await_line("the folder for backups was not there and is made");
     await_backup(&server);
-    // Simulates an unmounted disk. Recreating the folder would write to a different disk.
+    // Simulate an unmounted disk. If the server recreated the directory, it would write to the
+    // wrong disk.
     fs::remove_dir_all(target.folder()).expect("it is there");
     let error = eventually("a failure", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)

@@ -1,4 +1,5 @@
-//! Backups to a folder: content, names and retention.
+//! Tests scheduled backups to the directory backend: their contents, file names, retention and
+//! monitoring.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -161,7 +162,7 @@ fn copies_stand_at_one_moment_while_writes_go_on() {
         database::assert_sound(&path);
         let sql = "SELECT (SELECT count(*) FROM a) - (SELECT count(*) FROM z)";
         let copy = database::open(&path);
-        // The first copies may be older than the tables.
+        // The first backups may be older than the tables.
         if !database::rows(&copy, "SELECT 1 FROM sqlite_schema WHERE name = 'z'").is_empty() {
             assert_eq!(database::rows(&copy, sql), ["Integer(0)"], "{name}");
             compared += 1;

@@ -1,5 +1,6 @@
-//! Keeping backups safe from lost clusters, paused leaders, rolled-back data directories, wrong
-//! clocks, altered files, and swapped or unmounted disks.
+//! Tests that existing backups stay safe when a cluster is lost, a leader is paused, a data
+//! directory is rolled back, the clock is wrong, a file is altered, or a disk is swapped or
+//! unmounted.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};

@@ -1,4 +1,5 @@
-//! Tests automatic backups, and automatic restores at first start, with real servers and faults.
+//! Tests scheduled backups, the archive (the log of writes between backups) and the automatic
+//! restore at a node's first start, with real server processes and injected faults.
 
 mod archive;
 mod bucket;

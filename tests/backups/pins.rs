@@ -1,4 +1,5 @@
-//! A pinned backup stays until it is unpinned, and is listed and restored by its name.
+//! Tests pinned backups: named backups that retention never removes. A pin stays until it is
+//! unpinned, and is listed and restored by its name.
 
 use std::fs;
 
@@ -67,7 +68,7 @@ fn a_pin_is_listed_restored_and_deleted_by_its_name() {
     assert!(pins(&node).is_null());
 }
 
-/// `PIN_STEP_DAYS=1` takes a backup on each day.
+/// The clock advances 15 days for each backup. Set `PIN_STEP_DAYS=1` to take a backup on every day.
 #[test]
 fn a_pin_survives_a_year_of_retention() {
     let (target, faults) = (TestTarget::new(), Faults::prepare());

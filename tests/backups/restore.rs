@@ -1,4 +1,5 @@
-//! `-auto-restore` loads a backup into a new node atomically and never overwrites existing data.
+//! Tests `-auto-restore` on a single node. It loads a backup into a new node atomically, and never
+//! overwrites existing data.
 
 use std::fs;
 use std::path::{Path, PathBuf};

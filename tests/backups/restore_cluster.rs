@@ -1,4 +1,5 @@
-//! `-auto-restore` while a cluster bootstraps: the backup is loaded once, and never over data.
+//! Tests `-auto-restore` while a cluster bootstraps: only one node loads the backup, and never over
+//! existing data.
 
 use std::fs;
 use std::time::Duration;

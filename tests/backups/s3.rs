@@ -1,4 +1,5 @@
-//! Stores, describes, reads, replaces and deletes backups on a real S3 server.
+//! Tests the S3 backend directly, without a node: it stores, describes, reads, replaces and deletes
+//! backups on a real S3 server.
 
 use std::io::Read;
 
@@ -15,6 +16,7 @@ pub(crate) fn context() -> Context {
     Context { folder: std::env::temp_dir(), stop: Stop::default() }
 }
 
+/// Returns the description of a backup to upload. `bytes` is its size, if known in advance.
 pub(crate) fn copy(name: &str, bytes: Option<usize>) -> Copy {
     Copy {
         name: name.to_owned(),

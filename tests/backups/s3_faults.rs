@@ -1,4 +1,5 @@
-//! S3 errors, stalls, disconnects and invalid responses never yield a partial upload or download.
+//! Tests that S3 errors, stalls, disconnects and invalid responses never yield a partial upload or
+//! download.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Transfers to a real S3 server outlast outages, and keep to their limit.
+//! Tests transfers to a real S3 server over unreliable or limited network links: they survive long
+//! outages and respect `max_rate`. Also tests storage classes and the size of upload parts.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use crate::backups::test_target::{await_backup, counter, status};
 use crate::support::eventually;
 use crate::support::server::Server;
 
-/// Returns a server whose upload waits at its second part.
+/// Returns a server whose upload is stuck at its second part, because the proxy keeps cutting that
+/// request.
 fn in_outage(bucket: &Bucket) -> Server {
     bucket.proxy.spoil(&["partNumber=2"], u32::MAX, Fault::CutRequest(1000));
     let source = server(&bucket.sub("db"), &json!({"compress": "none"}));
@@ -64,7 +66,8 @@ fn the_log_and_the_backups_share_one_limit() {
     source.execute(&[&format!("INSERT INTO t VALUES('{text}')")]);
     let report = source.post_bytes("/backups", b"").text();
     assert!(report.contains("taken"), "{report}");
-    // Each holds the text, which has 6 bits in a byte.
+    // The archive and the backup each hold the text, which has 6 random bits per byte. Together
+    // they exceed 2 MB even when compressed.
     assert!(began.elapsed() > Duration::from_secs(2), "{:?}", began.elapsed());
 }
 

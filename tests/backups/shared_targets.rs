@@ -1,4 +1,4 @@
-//! Clusters that share a backup target must not destroy each other's backups.
+//! Tests that clusters which share a backup target do not destroy each other's backups.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Backups on a small or simple disk, on a box that is off at night, and from a stale catalogue.
+//! Tests backups in small installations: on a small disk, on a file system with few features, on a
+//! host that is off at night, and with a stale catalogue.
 
 use std::fs;
 use std::process::Command;
@@ -14,7 +15,7 @@ use crate::support::programs::client_program;
 use crate::support::server::Options;
 use crate::support::{database, eventually};
 
-/// The rows of table `t` in the newest copy.
+/// The number of rows of table `t` in the newest backup.
 fn newest_rows(target: &TestTarget, config: &str) -> i64 {
     let file = target.beside("newest.db");
     fs::remove_file(&file).ok();
@@ -93,7 +94,7 @@ fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
     let config = target.config(&json!({ "timestamp": true, "log": "50ms" }));
     let server = server(&config);
     await_backup(&server);
-    // exFAT through FUSE, a share and `rclone mount` each refuse some of these calls.
+    // exFAT through FUSE, network shares and `rclone mount` each refuse some of these calls.
     let refusals = [
         "/^f?chmod(at)?$:error=EPERM",
         "/^link(at)?$:error=EPERM",

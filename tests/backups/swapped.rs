@@ -1,4 +1,5 @@
-//! Directories that are new, emptied or swapped, and those that only look so.
+//! Tests target directories that are new, emptied or swapped, and those that only appear to be,
+//! such as the mount point of a missing disk.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -15,7 +16,8 @@ fn url(target: &TestTarget) -> String {
     format!("file://{}?min_free=0", target.folder().display())
 }
 
-/// Checks that a write reaches the target, which then has `rows`, and that no file counts as lost.
+/// Writes a row, and asserts that a restore from the target then has `rows` rows and that no file
+/// is reported as lost.
 #[track_caller]
 fn assert_restorable(node: &Server, target: &TestTarget, rows: usize) {
     node.execute(&["INSERT INTO t VALUES(0)"]);

@@ -1,4 +1,5 @@
-//! What `backups add` checks and waits for, and `backups sync`.
+//! Tests `backups add`, which checks a new target and waits until it can read the first backup
+//! back, and `backups sync`, which waits until every target has all acknowledged writes.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -14,12 +15,13 @@ use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 
-/// Nothing is sent in time unless somebody asks for it.
+/// A configuration with such long intervals that a write is uploaded during a test only on request.
 fn slow_archive() -> Value {
     json!({ "interval": "24h", "timestamp": true, "log": "1h" })
 }
 
-/// Each node runs beside the folder of its own target, and never writes its queue unasked.
+/// Starts three nodes. The working directory of each is the parent of its own target's directory.
+/// The timeout of their write queues is so long that a queue is flushed only on request.
 fn cluster(homes: &[TestTarget; 3]) -> Vec<Server> {
     let mut nodes: Vec<Server> = Vec::new();
     for (id, home) in ["1", "2", "3"].into_iter().zip(homes) {
@@ -133,7 +135,7 @@ fn sync_fails_once_after_a_failover_has_dropped_a_queued_write() {
     let leads = |it: &Server| it.get("/status").json()["store"]["raft"]["state"] == "Leader";
     let leader = eventually("a leader", WAIT_MAX, || nodes.iter().position(leads));
     let mut leader = nodes.remove(leader);
-    // BEGIN makes it a batch of its own, which is sent at once.
+    // `BEGIN` makes this request a separate batch, which is sent to the leader immediately.
     let endless =
         "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n";
     let executions = || leader.get("/debug/vars").json()["http"]["execute_stmts_rx"].as_u64();

@@ -1,4 +1,5 @@
-//! Helpers that create a backup folder and its configuration, and inspect the backups.
+//! Helpers for backup tests: a temporary backup target with its configuration file, and functions
+//! that start a server, wait for its backups and inspect them.
 
 use std::fs;
 use std::io::Read as _;
@@ -15,7 +16,8 @@ use crate::support::{database, eventually};
 /// Timeout for all waits. It is generous because many tests run in parallel.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A temporary backup target.
+/// A temporary directory that holds a backup target, its configuration file and a test's other
+/// files.
 pub(crate) struct TestTarget {
     home: TempDir,
 }
@@ -25,11 +27,12 @@ impl TestTarget {
         Self { home: tempfile::tempdir().expect("a temporary directory can be made") }
     }
 
+    /// The directory in which the backups are stored. `new` does not create it.
     pub(crate) fn folder(&self) -> PathBuf {
         self.home.path().join("copies")
     }
 
-    /// Returns a scratch path outside the backup folder.
+    /// Returns the path of a temporary file next to the backup directory.
     pub(crate) fn beside(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
@@ -61,7 +64,7 @@ impl TestTarget {
         names
     }
 
-    /// Lists all files in the backup folder.
+    /// Lists all files in the backup directory.
     pub(crate) fn names(&self) -> Vec<String> {
         let Ok(entries) = fs::read_dir(self.folder()) else { return Vec::new() };
         let mut names: Vec<String> = entries
@@ -100,6 +103,7 @@ pub(crate) fn server(config: &str) -> Server {
     server
 }
 
+/// Returns the `auto_backups` section of the server's status.
 pub(crate) fn status(server: &Server) -> Value {
     server.get("/status").json()["auto_backups"].clone()
 }
@@ -110,8 +114,9 @@ pub(crate) fn counter(server: &Server, name: &str) -> u64 {
     all["uploader"][name].as_u64().unwrap_or_else(|| panic!("{name} in {all}"))
 }
 
-/// Waits until a backup covers all writes so far, shown by two checks that find no change. One
-/// check is not enough, because it may have started before the last write.
+/// Waits until a backup covers all writes so far, and returns the backup status. Two checks that
+/// find no change show this. A single check is not enough, because it may have started before the
+/// last write.
 pub(crate) fn await_backup(server: &Server) -> Value {
     let looks =
         || counter(server, "num_uploads_skipped") + counter(server, "num_uploads_skipped_id");

@@ -1,4 +1,5 @@
-//! Without `--from`, a command reads the targets of the cluster.
+//! Tests that a client command without `--from` reads the backup targets that the cluster is
+//! configured with.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! URLs in place of files of targets, and one configuration for backups and restores.
+//! Tests targets that are given as a URL instead of a configuration file, and the use of one
+//! configuration for both `-auto-backup` and `-auto-restore`.
 
 use std::fs;
 use std::process::Command;
@@ -14,7 +15,8 @@ use crate::support::server::{Options, Server};
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
 
-/// Runs the client, checks its exit status, and returns all that it has printed.
+/// Runs the client, asserts its exit status and that it has not printed the secret key, and returns
+/// its standard output followed by its standard error.
 #[track_caller]
 pub(super) fn client(node: &Server, variables: &[(&str, &str)], line: &str, status: i32) -> String {
     let mut command = Command::new(client_program());
@@ -40,7 +42,7 @@ pub(super) fn assert_no_start(options: Options, words: &str) {
     assert!(!node.wait(WAIT_MAX).success() && node.log().contains(words), "{}", node.log());
 }
 
-/// Leaves one row in a full backup, and another only in the log.
+/// Writes two rows, so that one is in a full backup and the other is only in the archive.
 pub(super) fn write_two_rows(node: &Server) {
     node.execute(&["CREATE TABLE t AS SELECT randomblob(100000) AS v"]);
     client(node, &[], "backups now", 0);

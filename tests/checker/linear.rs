@@ -1,10 +1,16 @@
 //! Checks a history of register operations for linearizability.
 //!
-//! Uses the search of Wing and Gong with Lowe's improvements (Testing for linearizability, 2017).
-//! The calls and returns of one key form a linked list in time order. The search lifts out a call
-//! that fits the state, and backtracks when it reaches a return. It caches each visited pair of
-//! state and set of lifted calls. The set is hashed as a sum of one random number per call. The
-//! history is the only input.
+//! Tests record the calls that their clients made, with the start time, end time and result of
+//! each. The history is linearizable if the calls can be put in one order that respects those times
+//! and in which a single register would return the same results. The history is the only input, and
+//! each key is checked separately.
+//!
+//! The search is that of Wing and Gong, with Lowe's improvements (Testing for linearizability,
+//! 2017). The calls and returns of one key form a linked list in time order. The search "lifts" a
+//! call that fits the register's state: it removes the call and its return from the list, and makes
+//! it the next operation in the order. When it reaches the return of a call that is not lifted, it
+//! backtracks. It caches each visited pair of state and set of lifted calls, so that no pair is
+//! explored twice. The set is hashed as the XOR of one random number per call.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -39,10 +45,11 @@ pub(crate) struct Operation {
     pub(crate) call: Call,
     pub(crate) answer: Answer,
     pub(crate) begin: u64,
-    /// Means nothing when the answer is unknown.
+    /// The time of the response. Meaningless if the answer is `Unknown`.
     pub(crate) end: u64,
 }
 
+/// The value of the register, or `None` before the first write.
 type State = Option<u64>;
 
 /// Checks that `history` is linearizable. The error lists the calls where the search got stuck.
@@ -84,6 +91,7 @@ fn simplified(mut operations: Vec<Operation>) -> Vec<Operation> {
     operations
 }
 
+/// Returns the value that `operation` wrote or may have written.
 fn may_write(operation: &Operation) -> Option<u64> {
     match (operation.call, operation.answer) {
         (Call::Read, _) | (_, Answer::Mismatch) => None,
@@ -145,17 +153,20 @@ impl List {
         self.previous[next] = place;
     }
 
+    /// Removes the call at position `call` and its return from the list.
     fn lift(&mut self, call: usize) {
         self.take_out(call);
         self.take_out(call + 1);
     }
 
+    /// Reverses `lift`.
     fn unlift(&mut self, call: usize) {
         self.put_back(call + 1);
         self.put_back(call);
     }
 }
 
+/// Searches for a valid order of the operations of one key.
 fn check_key(operations: &[Operation]) -> Result<(), String> {
     let mut list = List::new(operations);
     let mut tried: HashSet<(u128, State)> = HashSet::new();
@@ -204,8 +215,9 @@ fn check_key(operations: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the predecessor of each unanswered, unobserved write. Such writes can only explain a
-/// mismatch, and any of them can, so the search tries them in one fixed order.
+/// Chains the unanswered, unobserved writes by their start time, and returns for each operation its
+/// predecessor in that chain, if any. Such writes can only explain a mismatch, and any of them will
+/// do, so the search tries them in this one fixed order.
 fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
     let mut seen = HashSet::new();
     for operation in operations {
@@ -229,7 +241,7 @@ fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
     before
 }
 
-/// Returns a pseudo-random number for a call. The sum over a set of calls identifies the set.
+/// Returns a pseudo-random number for a call. The XOR over a set of calls identifies the set.
 fn mark(number: usize) -> u128 {
     let half = |seed: u64| {
         let mut mixed = (number as u64).wrapping_add(seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -76,6 +76,7 @@ fn history(seed: u64, count: usize, keys: u64) -> Vec<Operation> {
     history
 }
 
+/// Returns the value that `operation` is known to have written.
 fn writes(operation: &Operation) -> Option<u64> {
     match (operation.call, operation.answer) {
         (Call::Write(value) | Call::Cas(_, value), Answer::Done) => Some(value),
@@ -83,7 +84,8 @@ fn writes(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Picks at random two writes of one key and a read that follows both.
+/// Picks at random two writes of one key, the second after the first, and a read that follows both.
+/// Returns the writes and the index of the read in `history`.
 fn two_writes_and_a_read(
     history: &[Operation],
     random: &mut Random,

@@ -1,4 +1,4 @@
-//! The most common errors name their cause and the next command.
+//! Tests that the most common errors report their cause and the command to run next.
 
 use std::fs;
 use std::time::Duration;

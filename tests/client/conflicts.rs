@@ -1,4 +1,8 @@
-//! `--conflicts`: the second command finishes, and each row is back or in the file.
+//! Tests of `--conflicts FILE` for `revert` and for restores of tables.
+//!
+//! A row conflicts if later writes prevent it from being reverted safely, and the plain command
+//! then refuses. With `--conflicts` the command must succeed, and each row must be either restored
+//! or listed in the file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,15 +25,18 @@ const SHOP: &str = "DROP TABLE IF EXISTS o; DROP TABLE IF EXISTS c; DROP TABLE I
     INSERT INTO o VALUES(1, 1, 1), (2, 1, 2), (3, 2, 3), (4, 3, 4);
     INSERT INTO log VALUES('x'), ('y')";
 
-/// The customers with their sums, the orders with their customers, and the log.
+/// Summarises `SHOP` as one string: the customers with their sums, the orders with their customers,
+/// and the table `log`.
 const STATE: &str = "SELECT concat((SELECT group_concat(name || spent ORDER BY id) FROM c), ' ',
     (SELECT group_concat(concat(name, n) ORDER BY o.id) FROM o LEFT JOIN c ON c.id = o.c), ' ',
     (SELECT group_concat(what) FROM log))";
 
+/// Lists the table and key of each row in a conflicts file.
 const LISTED: &str =
     "SELECT concat(group_concat(table_name || key, '' ORDER BY table_name, key)) FROM conflicts";
 
-/// A mistake, the later writes, the state in the end, and the rows in the file.
+/// Each case is a mistaken write, the later writes, the expected `STATE` after the revert, and the
+/// expected `LISTED` rows.
 const CASES: &[[&str; 4]] = &[
     ["DELETE FROM o", "DELETE FROM c WHERE id = 2", "a3,c4 a1,a2,c4 x,y", "c[2]o[3]"],
     ["DELETE FROM o", "INSERT INTO o(c, n) VALUES(2, 7)", "a2,b10,c4 b7,a2,b3,c4 x,y", "o[1]"],
@@ -88,7 +95,7 @@ fn run(server: &Server, words: &[&str]) -> RunOutput {
     quorlite(server, words).run()
 }
 
-/// Returns the entry of the mistake.
+/// Runs the setup SQL, the mistake and the later writes. Returns the Raft index of the mistake.
 fn play(server: &Server, start: &str, mistake: &str, later: &str) -> String {
     server.execute(&[start]);
     let entry =

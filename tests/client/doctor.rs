@@ -1,4 +1,5 @@
-//! `quorlite doctor`, and members whose files differ.
+//! Tests of `quorlite doctor`: the commands that it advises fix the problems that it reports, and
+//! it detects members whose configuration files differ.
 
 use std::fs;
 use std::time::Duration;
@@ -9,14 +10,15 @@ use crate::client::program::{RunOutput, quorlite};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Only a failing test waits this long.
+/// Timeout for all waits. Only a failing test waits this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) fn run(node: &Server, arguments: &[&str]) -> RunOutput {
     quorlite(node, arguments).environment("QUORLITE_USER", "root:root").run()
 }
 
-/// Waits for a problem with these words, and returns the command of its fix.
+/// Waits until `doctor` reports a problem that contains `words`. Returns the arguments of the
+/// command that it advises.
 fn advice(node: &Server, words: &str) -> String {
     eventually(words, PATIENCE, || {
         let said = run(node, &["doctor", "-q"]);
@@ -26,12 +28,13 @@ fn advice(node: &Server, words: &str) -> String {
     })
 }
 
-/// Repeats the command until it works, because the leader may change.
+/// Runs a client command, and retries until it succeeds because the leader may change.
 pub(super) fn follow(node: &Server, command: &str) {
     let arguments: Vec<_> = command.split(' ').collect();
     eventually(command, PATIENCE, || (run(node, &arguments).status == Some(0)).then_some(()));
 }
 
+/// Waits until `doctor -q` succeeds, and asserts that it prints nothing.
 pub(super) fn await_silence(node: &Server) {
     let said = eventually("doctor finds nothing", PATIENCE, || {
         let said = run(node, &["doctor", "-q"]);
@@ -41,6 +44,7 @@ pub(super) fn await_silence(node: &Server) {
     assert_eq!(said.stdout + &said.stderr, "");
 }
 
+/// Atomically writes a JSON file in the node's temporary directory, and returns its path.
 fn write(node: &Server, name: &str, content: &Value) -> String {
     let path = node.scratch().join(name);
     let draft = path.with_extension("draft");
@@ -49,6 +53,7 @@ fn write(node: &Server, name: &str, content: &Value) -> String {
     path.to_str().unwrap().to_owned()
 }
 
+/// Creates the directory `nas`, and returns the configuration of a backup target in it.
 fn target(node: &Server) -> Value {
     let folder = node.scratch().join("nas");
     fs::create_dir(&folder).unwrap();

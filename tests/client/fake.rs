@@ -33,7 +33,7 @@ impl Fake {
         Fake { address, heads }
     }
 
-    /// The heads of all requests so far.
+    /// Returns the head (request line and headers) of each request received so far.
     pub(crate) fn heads(&self) -> Vec<String> {
         self.heads.lock().expect("nobody panics with it").clone()
     }
@@ -48,7 +48,8 @@ fn read_head(mut stream: &TcpStream) -> String {
     String::from_utf8_lossy(&head).into_owned()
 }
 
-/// Starts a server that reads up to `bytes` of the request body, sends `answer` and closes.
+/// Starts a server for one request, which reads up to `bytes` of the body, sends `answer` and
+/// closes the connection. Its thread returns the number of body bytes read.
 pub(crate) fn lying(
     answer: impl AsRef<[u8]> + Send + 'static,
     bytes: u64,

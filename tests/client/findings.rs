@@ -1,4 +1,5 @@
-//! The findings of `doctor`: faults under a running node, notes, acceptances, and who changed what.
+//! Tests of the findings (problems and notes) of `doctor`: faults injected under a running node,
+//! and `--accept`. Also tests that the server's log records who changed a user or a setting.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,12 +17,14 @@ use crate::support::eventually;
 use crate::support::server::{Options, Server};
 use crate::tls::certificates::Authority;
 
+/// Returns the finding of this `kind` from a `list` of `/doctor`, such as `problems` or `notes`.
 fn find(node: &Server, list: &str, kind: &str) -> Option<Value> {
     let verdict = node.get("/doctor").json();
     verdict[list].as_array().expect("a list").iter().find(|it| it["kind"] == kind).cloned()
 }
 
-/// Returns the id and the end of the fix.
+/// Waits for a finding. Returns its id, and the part of its fix after the last colon, which is
+/// usually a command.
 fn await_finding(node: &Server, list: &str, kind: &str) -> [String; 2] {
     let found = eventually(kind, PATIENCE, || find(node, list, kind));
     ["id", "fix"].map(|key| {
@@ -163,7 +166,7 @@ fn the_fix_for_a_deleted_file_keeps_all_rows() {
         let path = file_in(&node, folder, ending);
         fs::remove_file(&path).unwrap();
         node.execute(&["INSERT INTO t VALUES (4)"]);
-        // This makes a new file under the name of a deleted WAL.
+        // The backup creates a new file under the name of the deleted WAL.
         run(&node, &["backup", "copy.db"]);
         let [_, command] = await_finding(&node, "problems", "file-deleted");
         if ending == ".sqlite" {
@@ -182,7 +185,7 @@ fn the_fix_for_a_deleted_file_keeps_all_rows() {
     }
 }
 
-/// Each file below `folder`, with its bytes.
+/// Returns the contents of each file under a directory, by path.
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for path in fs::read_dir(folder).expect("it is listed").flatten().map(|it| it.path()) {
@@ -210,7 +213,8 @@ fn a_node_writes_nothing_into_a_directory_that_takes_the_place_of_its_own() {
     point_to(&own);
     let mut node = Options::default().directory(&link).start();
     node.execute(&["CREATE TABLE t(a)"]);
-    // A stop writes by path at once. An idle node has to look.
+    // A node that is shutting down immediately writes files by path. An idle node has to detect the
+    // swap by checking.
     for is_stopped in [true, false] {
         node.execute(&["INSERT INTO t VALUES (1)"]);
         node.signal(Signal::STOP);
@@ -278,7 +282,7 @@ fn the_log_names_who_has_changed_what_and_no_secret() {
         assert_eq!(reply.status(), 200, "{}", reply.text());
     };
     post("/users", json!({"username": "root", "password": "a SECRET", "perms": ["all"]}));
-    // The node is open, so it has let the wrong password in.
+    // The node does not require a login yet, so it has accepted the wrong password.
     post("/users/password", json!({"username": "root", "password": "root"}));
     node.await_line("without a login at 127.0.0.1 has changed the user \"root\": password\n");
     let endpoint = format!("settings set cdc-config http://a:SECRET@{}/SECRET", node.http());

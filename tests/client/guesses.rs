@@ -1,10 +1,12 @@
-//! Wrong first guesses, refused users and the status on a terminal, on a real node.
+//! Tests the hints that the client prints for a wrongly guessed command or a refused user, and the
+//! short form of `status` on a terminal.
 
 use crate::client::program::{RunOutput, quorlite};
 use crate::client::pty::Pty;
 use crate::support::server::{self, Server};
 
-/// The words after the program's name in the last command of a message. None may hold a blank.
+/// Returns the arguments of the last `quorlite` command in the error output. No argument may
+/// contain a space.
 fn advised(ran: &RunOutput) -> Vec<&str> {
     ran.stderr.rsplit_once("quorlite ").unwrap().1.split_whitespace().collect()
 }

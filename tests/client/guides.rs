@@ -1,7 +1,9 @@
-//! Runs the commands of the guides that stand outside `console` blocks, which `manual` replays.
+//! Runs the commands in the manual's guides that are outside `console` blocks. The tests in
+//! `manual` replay those blocks.
 //!
-//! `tests/cluster/boxes.rs` runs "Three boxes", `tests/server/moving.rs` runs "Moving in", and
-//! `tests/applications/test_python.py` runs the programs of "Applications".
+//! Other guides have their own tests: `tests/cluster/boxes.rs` runs the guide to a three-node
+//! cluster, `tests/server/moving.rs` runs "Moving in", and `tests/applications/test_python.py` runs
+//! the programs of "Applications".
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -17,7 +19,7 @@ use crate::support::{corrupt, eventually};
 
 const IDS: &str = "SELECT group_concat(id ORDER BY id) FROM t";
 
-/// Returns the code of a page's blocks in this language.
+/// Returns the contents of the page's code blocks that are tagged with `language`.
 pub(crate) fn blocks(page: &str, language: &str) -> Vec<&'static str> {
     let blocks = quorlite::manual::find(page).unwrap().text.split("\n```").skip(1).step_by(2);
     blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
@@ -29,12 +31,13 @@ pub(crate) fn succeed(server: &Server, typed: &str) -> String {
     printed.strip_suffix("the end\n").unwrap_or_else(|| panic!("{typed}\n{printed}")).to_owned()
 }
 
-/// Lets `data` name the server's directory in the commands of a guide.
+/// Creates a symlink `data` to the server's data directory, because the guides use that name.
 pub(crate) fn call_it_data(server: &Server) {
     symlink(server.directory(), server.scratch().join("data")).unwrap();
 }
 
-/// Starts the server as `quorlited FLAGS data` does, but on free ports.
+/// Starts the server with the flags of `typed`, a command `quorlited FLAGS data`, but on free
+/// ports.
 pub(crate) fn start_as(server: &mut Server, typed: &str) {
     let words: Vec<&str> = typed.split(' ').collect();
     let ["quorlited", flags @ .., "data"] = words.as_slice() else { panic!("{typed}") };
@@ -48,12 +51,13 @@ fn the_first_command_starts_a_node() {
     start_as(&mut Options::default().build(), typed);
 }
 
-/// A node with an archive. After the backup `good.db`, row 2 was deleted and row 9 was added.
+/// A node that archives its log. After the backup `good.db`, row 2 was deleted by mistake and row 9
+/// was added.
 struct Incident {
     server: Server,
-    /// The line that names the archive.
+    /// The guide's `export` line, which sets the location of the archive.
     export: String,
-    /// A time before the mistake.
+    /// A point in time before the mistake.
     moment: String,
 }
 
@@ -89,7 +93,7 @@ impl Incident {
         serde_json::from_str::<Value>(found.lines().next().unwrap()).unwrap()["entry"].to_string()
     }
 
-    /// Runs a command of the page, with values for its placeholders.
+    /// Runs a command of the page `rescue`, with values for its placeholders.
     fn mend(&self, command: &str, entry: &str) -> String {
         let typed = command.replace("10:42", &self.moment).replace("ENTRY", entry);
         let typed = typed.replace("FILE", "good.db").replace("NAME", "t");
@@ -116,11 +120,13 @@ impl Incident {
     }
 }
 
-/// Lets `what` happen, runs its command, and checks which rows there are afterwards.
+/// Causes the incident that the guide describes as `what`, runs `command`, and checks which rows
+/// exist afterwards.
 fn rescue(what: &str, command: &str) {
     let mut incident = Incident::new();
     let mut entry = incident.entry_with("DELETE FROM t");
-    // The machine whose disk is lost holds the target of this test, so it must outlast the command.
+    // The backup target is in the temporary directory of the lost server, so that server must
+    // outlive the command.
     let mut lost = None;
     let expected = match what {
         "your last write was wrong" => "1,3",

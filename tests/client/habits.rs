@@ -1,4 +1,5 @@
-//! What shell scripts take for granted: Ctrl-C, and numbers, file names and URLs as arguments.
+//! Tests of conventions that shell scripts rely on: Ctrl-C, and numbers, file names and URLs as
+//! arguments.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

@@ -1,4 +1,5 @@
-//! The hash that `hash-password` prints accepts only the original password.
+//! Tests of `hash-password`: its prompts, invalid input, and that a hash accepts only the original
+//! password.
 
 use serde_json::json;
 

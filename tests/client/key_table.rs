@@ -1,16 +1,17 @@
-//! The table of idempotency keys goes with the data, and is no part of the user's schema.
+//! Tests that the table of idempotency keys is included in backups and dumps, but is hidden from
+//! the user's schema.
 
 use serde_json::{Value, json};
 
 use crate::client::program::quorlite;
 use crate::support::server::Server;
 
-/// As release 0.4.0 has created it.
+/// The table of keys as release 0.4.0 created it.
 const OLD_TABLE: &str = "CREATE TABLE quorlite_keys(place INTEGER PRIMARY KEY, \
     user TEXT NOT NULL, key TEXT NOT NULL, at INTEGER NOT NULL, request BLOB NOT NULL, \
     answer TEXT NOT NULL, UNIQUE(user, key))";
 
-/// Sends a write with this key, and returns whether it has run before.
+/// Sends a write with this idempotency key. Returns true if the server had already run it.
 fn is_repeat(server: &Server, key: &str) -> bool {
     let body = br#"["INSERT INTO t VALUES(1)"]"#;
     let reply = server.request("POST", "/db/execute", &[("Idempotency-Key", key)], body);
@@ -97,7 +98,7 @@ fn a_load_adds_the_keys_of_its_dump_under_the_name_in_use() {
     load(&server, &a);
     server.execute(&["CREATE TABLE u(a)"]);
     for stored in ["quorlite_keys,t,u", "sqlite_quorlite_keys,t,u"] {
-        // This fails behind the keys, because `t` exists.
+        // This load fails after the keys in the dump, because `t` exists.
         assert!(server.post_bytes("/db/load", &b).text().contains("table t already exists"));
         server.execute(&["DROP TABLE t"]);
         load(&server, &b);

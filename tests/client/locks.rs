@@ -1,4 +1,7 @@
-//! `lock` against one node. `cluster/recipes.rs` has competing boxes.
+//! Tests of `quorlite lock` against one node. `cluster/recipes.rs` tests hosts that compete for a
+//! lock.
+//!
+//! The *fence* is a lock's fencing token, a number that increases with each acquisition.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +18,8 @@ fn lock(server: &Server, options: &[&str], script: &str) -> Call {
     quorlite(server, &[&["lock", "x"], options, &["--", "sh", "-c", script]].concat())
 }
 
-/// Starts a holder whose shell has a child that ignores SIGTERM. Returns that child's folder.
+/// Starts a lock holder whose shell has a child that ignores SIGTERM. Returns the holder and the
+/// child's `/proc` directory.
 fn hold(server: &Server, lease: &str) -> (Running, String) {
     let file = server.scratch().join("child");
     fs::remove_file(&file).ok();
@@ -89,7 +93,7 @@ fn a_holder_that_cannot_renew_ends_its_command() {
     });
 }
 
-/// The table as the client of 0.4.0 creates it.
+/// The table of locks as the 0.4.0 client creates it, stored in the database itself.
 const STORED: &str = "CREATE TABLE quorlite_locks(name TEXT PRIMARY KEY, holder TEXT, token TEXT \
     NOT NULL, fence INTEGER NOT NULL, lease INTEGER NOT NULL, renewed INTEGER NOT NULL, \
     kept_until INTEGER NOT NULL) WITHOUT ROWID";
@@ -143,18 +147,19 @@ fn stored_locks_move_once_and_an_old_backup_does_not_set_them_back() {
     server.execute(&[&format!("INSERT INTO t {FENCE}")]);
     assert_eq!((server.value("SELECT a FROM t"), tables()), (json!(fence), json!("t,v")));
     assert_eq!(server.value("SELECT * FROM v"), fence);
-    // The fence is far ahead of the clock, and rises even without its row.
+    // The fence is far ahead of the clock, and still increases after its row is deleted.
     server.execute(&["DELETE FROM quorlite_locks"]);
     assert_eq!(next_fence(&server), fence + 1);
 }
 
-/// The user's index keeps the locks in the database, as a member of 0.4.0 does.
+/// A user's index on the table forces the locks to stay in the database, as a member that runs
+/// 0.4.0 does.
 #[test]
 fn a_restore_of_stored_locks_ends_a_long_lease_before_a_short_one_begins() {
     let server = Server::fresh();
     server.execute(&[STORED, "CREATE INDEX own ON quorlite_locks(holder)"]);
     let backup = server.get("/db/backup");
-    // The longest lease exceeds the uptime of most test machines, and must still end at once.
+    // The longest lease exceeds the uptime of most test hosts, and must still end immediately.
     let (mut holder, child) = hold(&server, "24h");
     assert!(server.post_bytes("/db/load", &backup.body).is_success());
     lock(&server, &["--lease", "6s"], &format!("test ! -e {child}")).run().expect();
@@ -233,11 +238,11 @@ fn a_restart_does_not_forget_a_restore() {
     assert!(server.post_bytes("/db/load", &server.get("/db/backup").body).is_success());
     server.kill9();
     server.start();
-    // Some file systems do not keep the time at which a file was made.
+    // Some file systems do not record creation times.
     assert_eq!(replaced(&server), server.directory().metadata().unwrap().created().is_ok());
 }
 
-/// Its table `t` refuses a number below the fence.
+/// Starts a server whose table `t` has a trigger that rejects numbers below the current fence.
 fn with_fencing_trigger() -> Server {
     let server = Server::fresh();
     next_fence(&server);

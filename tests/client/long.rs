@@ -1,4 +1,5 @@
-//! Results that are too long to hold: the client prints them in parts as they arrive.
+//! Tests of results that are too large to hold in memory, which the client prints in parts as they
+//! arrive.
 
 use std::fmt::Write as _;
 use std::io::Read as _;
@@ -12,13 +13,13 @@ use crate::client::program::{Running, command, quorlite, quorlite_alone};
 use crate::support::eventually;
 use crate::support::server::Server;
 
-/// Enough for several parts.
+/// Enough rows for a result of several parts.
 const ROWS: usize = 6000;
 
-/// Text with every sign that the client looks for when it cuts a response.
+/// Contains every character that the client looks for when it splits a response into parts.
 const SIGNS: &str = r#"],["\"},{\"#;
 
-/// A query of `rows` numbers, each with `value` beside it.
+/// Returns a query for `rows` rows, each with its number and the expression `value`.
 fn counted(rows: usize, value: &str) -> String {
     format!(
         "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < {rows}) \
@@ -123,7 +124,7 @@ fn memory_does_not_grow_with_the_result() {
 #[test]
 fn a_reader_that_rests_lets_the_server_finish_and_gets_all_rows() {
     let server = Server::fresh();
-    // More than the buffers of the sockets hold.
+    // The result is larger than the socket buffers.
     server.execute(&[&format!("CREATE TABLE t AS {}", counted(4000, "hex(zeroblob(1000))"))]);
     for (entrance, other_lines) in
         [(&["query", "-f", "list", "SELECT * FROM t"][..], 0), (&["dump"], 4)]

@@ -2,7 +2,7 @@
 //! produce the output shown.
 //!
 //! In a `console` block, `$ ` starts a command, and the lines up to the next command are its full
-//! output. The blocks of a page run in order in one folder, against one server that replaces
+//! output. The blocks of a page run in order in one directory, against one server that replaces
 //! `localhost:4001`. `UPDATE_GOLDEN=1` writes the actual output into the pages.
 
 use std::fs;
@@ -21,10 +21,10 @@ const README_LINES_MAX: usize = 150;
 /// Maximum width of text and tables, so that they fit any terminal.
 const COLUMNS_MAX: usize = 80;
 
-/// The day that examples show.
+/// The date that the examples show in place of the real one.
 const DAY: &str = "20261121";
 
-/// The time that examples show for an entry.
+/// The time that the examples show for a log entry in place of the real one.
 const TIME: &str = "2026-11-21 10:42:00.000+00:00";
 
 fn root() -> &'static Path {
@@ -241,7 +241,8 @@ pub(super) fn run(server: &Server, typed: &str) -> String {
     if let Some(day) = day_of_backup(server.scratch()) {
         printed = printed.replace(&day, DAY);
     }
-    // An advised command names a node only if that is not the default one.
+    // The client adds connection options to a suggested command only for a non-default node. The
+    // manual assumes the default one.
     printed = printed.replace(&format!(" -H 127.0.0.1 -p {} -s http", server.http().port()), "");
     printed = printed.replace(&address, "127.0.0.1:4001");
     let mut steady = String::new();
@@ -264,7 +265,7 @@ pub(super) fn run(server: &Server, typed: &str) -> String {
     steady
 }
 
-/// The day in the name of a backup that an example has made.
+/// Returns the date in the name of a backup that an example has made, if any.
 fn day_of_backup(folder: &Path) -> Option<String> {
     let names =
         fs::read_dir(folder).ok()?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());

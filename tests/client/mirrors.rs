@@ -1,4 +1,5 @@
-//! `mirror`, judged by plain SQLite connections.
+//! Tests of `quorlite mirror`, which keeps a local SQLite file up to date. The file is checked
+//! through plain SQLite connections.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -107,7 +108,8 @@ fn writes_and_damage_of_others_are_put_right_also_after_a_kill() {
         }
         server.execute(&["UPDATE n SET n = n + 1"]);
         await_sound(&path, 2 * round - 1);
-        // The next harm comes after the checkpoint that ends a comparison.
+        // A second write ensures that the next damage comes after the checkpoint that ends the
+        // mirror's comparison with the server.
         server.execute(&["UPDATE n SET n = n + 1"]);
         await_sound(&path, 2 * round);
     }
@@ -197,7 +199,7 @@ fn on_a_full_disk_it_stays_whole_and_catches_up_later() {
 
 const COUNT: &str = "SELECT count(*) FROM t";
 
-/// The copies of the mirror whose names go on with `word`.
+/// Lists the saved copies of the mirror whose name suffix starts with `word`.
 fn copies(path: &Path, word: &str) -> Vec<PathBuf> {
     let start = format!("{}.{word}", path.display());
     let is_copy = |name: &str| name.starts_with(&start) && name.ends_with(char::is_numeric);
@@ -262,7 +264,7 @@ fn a_restarted_mirror_notices_a_node_that_was_set_back_and_has_written_more() {
     await_value(&Connection::open(only_copy(&path, "with-lost-writes")).unwrap(), COUNT, 1000);
 }
 
-/// Release 0.4.0 wrote no origin.
+/// Release 0.4.0 did not write the file that records a mirror's origin.
 #[test]
 fn a_mirror_without_an_origin_is_kept_once_and_ordinary_events_keep_nothing() {
     let mut server = Server::fresh();

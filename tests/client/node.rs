@@ -180,7 +180,7 @@ fn a_third_node_that_wins_the_election_is_asked_to_step_down_too() {
     let home = tempfile::tempdir().unwrap();
     let asked = std::sync::atomic::AtomicUsize::new(0);
     let cluster = Fake::start(move |_| {
-        // The client asks who leads before and after each order.
+        // The client asks for the leader before and after each request to step down.
         let orders = asked.fetch_add(1, std::sync::atomic::Ordering::SeqCst) / 2;
         let leader = ["old", "third", "new"][orders];
         reply("200 OK", &[], format!(r#"{{"id":"{leader}"}}"#).as_bytes())

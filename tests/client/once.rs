@@ -1,4 +1,5 @@
-//! Keys of writes, and writes whose client has gone.
+//! Tests of idempotency keys (`Idempotency-Key` and `--once`), which make a repeated write run only
+//! once, and of writes whose client has disconnected.
 
 use serde_json::json;
 

@@ -28,7 +28,7 @@ pub(crate) struct RunOutput {
     pub(crate) stderr: String,
 }
 
-/// Builds a client command that is isolated from the user's home folder and environment.
+/// Builds a client command that is isolated from the user's home directory and environment.
 pub(crate) fn command(home: &Path) -> Command {
     let [starter, option] = HEARING;
     let mut command = Command::new(starter);
@@ -38,14 +38,14 @@ pub(crate) fn command(home: &Path) -> Command {
     command
 }
 
-/// `quorlite -H 127.0.0.1 -p PORT ...`, in the server's scratch folder.
+/// Builds the call `quorlite -H 127.0.0.1 -p PORT ...`, to run in the server's temporary directory.
 pub(crate) fn quorlite(server: &Server, arguments: &[&str]) -> Call {
     let mut command = command(server.scratch());
     command.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]).args(arguments);
     Call { command, input: Vec::new() }
 }
 
-/// `quorlite ...`, in this folder, with no server given.
+/// Builds the call `quorlite ...` without connection options, to run in the directory `home`.
 pub(crate) fn quorlite_alone(home: &Path, arguments: &[&str]) -> Call {
     let mut command = command(home);
     command.args(arguments);
@@ -63,12 +63,14 @@ impl Call {
         self
     }
 
-    /// Starts the client, with its messages in the file `errors` of its folder.
+    /// Starts the client in the background. Its standard error is appended to the file `errors` in
+    /// its working directory.
     pub(crate) fn start(self) -> Running {
         self.start_with(Stdio::null())
     }
 
-    /// Like `start`, with an input that stays open until the status is asked for.
+    /// Like `start`, but with a piped standard input that stays open until `Running::status` is
+    /// called.
     pub(crate) fn start_piped(self) -> Running {
         self.start_with(Stdio::piped())
     }
@@ -118,6 +120,7 @@ impl Running {
         rustix::process::kill_process(process, signal).expect("it is a child");
     }
 
+    /// Waits for the client to exit. Returns its exit status, or `None` if a signal killed it.
     pub(crate) fn status(&mut self) -> Option<i32> {
         self.0.wait().expect("it is a child").code()
     }

@@ -29,12 +29,12 @@ pub(crate) struct Pty {
 }
 
 impl Pty {
-    /// Starts `quorlite ...` in this folder, which is its home.
+    /// Starts `quorlite ...` with `home` as its home and working directory.
     pub(crate) fn start(home: &Path, arguments: &[&str]) -> Pty {
         Pty::start_under(home, &[], arguments)
     }
 
-    /// Like `start`, but gives the client's command line to the command `starter`.
+    /// Like `start`, but appends the client's command line to the wrapper command `starter`.
     pub(crate) fn start_under(home: &Path, starter: &[&str], arguments: &[&str]) -> Pty {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
             .expect("there is a pseudo-terminal");
@@ -110,6 +110,7 @@ impl Pty {
         kill_process(pid.expect("a process has an id"), signal).expect("a child can be signalled");
     }
 
+    /// Returns the offset just after the next match of `text`, or `None` on timeout.
     fn wait_for(&self, text: &str) -> Option<usize> {
         let begin = std::time::Instant::now();
         while begin.elapsed() < PRINT_MAX {

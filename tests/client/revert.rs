@@ -1,4 +1,5 @@
-//! `revert` on a node without an archive: `last`, ranges, and what the node is asked.
+//! Tests of `revert` on a node without an archive: `revert last`, ranges of entries, and the
+//! requests that the client sends.
 
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ fn run(server: &Server, words: &[&str]) -> RunOutput {
     quorlite(server, words).run()
 }
 
-/// Writes as an application does, and returns the entry.
+/// Sends a write through the HTTP API, as an application does. Returns its Raft index.
 fn write(server: &Server, sql: &str) -> String {
     server.post("/db/execute?raft_index", &json!([sql])).json()["raft_index"].to_string()
 }

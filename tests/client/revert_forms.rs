@@ -1,8 +1,9 @@
-//! Comments, whitespace, the length of a statement and batching never change the result of a revert.
+//! Tests that comments, whitespace, the length of a statement and batching never change the result
+//! of a revert.
 //!
-//! Each seed draws a mistake and some later statements. They are sent in several forms, and every
-//! form must give the same verdict and the same rows as one plain request for each statement. If the
-//! revert succeeds, the rows must be those that plain SQLite gets without the mistake.
+//! Each seed picks a mistaken write and some later statements. These are sent in several forms, and
+//! every form must give the same outcome and the same rows as one plain request per statement. If
+//! the revert succeeds, the rows must be those that plain SQLite produces without the mistake.
 
 use serde_json::{Value, json};
 
@@ -36,7 +37,8 @@ const LATER: [&str; 9] = [
     "SELECT~count(*),~'; UPDATE users SET active = 0'~FROM~users",
 ];
 
-/// These misled the releases that read outcomes from the text.
+/// Whitespace and comments to put between words. These misled the releases that derived a
+/// statement's outcome from its SQL text.
 const SPACES: [&str; 8] = [
     " ",
     "\r\n\t",
@@ -48,7 +50,8 @@ const SPACES: [&str; 8] = [
     "/* restore of tables */",
 ];
 
-/// Release 0.6.0 took a statement of the first two lengths for a truncated script.
+/// Lengths to which statements are padded. Release 0.6.0 mistook a statement of the first two
+/// lengths for a truncated script.
 const LENGTHS: [usize; 3] = [4096, 4098, 9000];
 
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +60,7 @@ enum Batching {
     OneRequest,
     OneText,
     TextWithTransaction,
-    /// Work that is rolled back, and a statement that fails, follow the statements.
+    /// The statements are followed by changes that are rolled back, and by a statement that fails.
     WithRollback,
     Queue,
     Session,

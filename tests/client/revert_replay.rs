@@ -1,17 +1,18 @@
 //! Reverts random mistakes in a schema with foreign keys, triggers and full-text search, and
 //! compares the result with plain SQLite, which has run all statements except the mistake.
 //!
-//! No result may be wrong, and a revert must succeed at once unless a later write has touched the
-//! rows of the mistake. A write touches them if it changes one of them with or without the mistake,
-//! or if the mistake decides which rows it changes, as it does for a child of an inserted row.
+//! No result may be wrong, and a revert must succeed on the first attempt unless a later write has
+//! *touched* the rows of the mistake. A write touches those rows if it changes one of them with or
+//! without the mistake, or if the mistake decides which rows the write changes, as for a child of
+//! an inserted row.
 //!
 //! The later writes never copy a value into another column, and never filter by one column to set
-//! another. The manual says that a revert leaves the results of such writes as they are.
+//! another, because the manual states that a revert leaves the results of such writes unchanged.
 //!
-//! `REPLAY_FIRST` and `REPLAY_SEEDS` choose other mistakes, and `REPLAY_SHOW` prints each refusal.
-//! About one in a hundred is refused although its rows are untouched, for one of two known reasons:
-//! the log keeps no values of a statement that found no row, and a `REPLACE` of the parent of a
-//! deleted row counts as a reuse of its key.
+//! `REPLAY_FIRST` and `REPLAY_SEEDS` choose other seeds, and `REPLAY_SHOW` prints each refusal.
+//! About one revert in a hundred is refused although its rows are untouched, for one of two known
+//! reasons: the log keeps no values of a statement that matched no row, and a `REPLACE` of the
+//! parent of a deleted row counts as a reuse of its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,8 +71,9 @@ const SCHEMA: &str = "
     INSERT INTO tag SELECT i, 'w' || (i % 4) FROM n LIMIT 20;
     DROP VIEW n";
 
-/// The tables, children first, each with its key and the values that are compared. A time counts
-/// only as set or not. The audit rows are compared without their ids, which nothing refers to.
+/// The tables, children first, each with its key expression and the values that are compared. A
+/// timestamp is compared only by whether it is set. The audit rows are compared without their ids,
+/// which nothing refers to.
 const TABLES: [(&str, &str, &str); 7] = [
     ("audit", "", "invoice, status"),
     ("tag", "$.customer || $.name", "customer, name"),
@@ -145,6 +147,7 @@ const WRITES: &[&str] = &[
     "DELETE FROM tag WHERE customer = ?",
 ];
 
+/// The result of one trial, ordered from best to worst. The last two fail the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     AtOnceUntouched,
@@ -184,7 +187,7 @@ fn no_revert_is_wrong_and_untouched_rows_are_reverted_at_once() {
     assert!(counts.keys().all(|outcome| *outcome <= Outcome::RefusedTouched), "{counts:?}");
 }
 
-/// A query for one text with all rows and the results of all searches.
+/// Builds a query that returns all rows and the results of all full-text searches as one string.
 fn state_query(has_tags: bool) -> String {
     let tables = TABLES.iter().filter(|(table, ..)| has_tags || *table != "tag");
     let tables = tables.map(|(table, _, values)| {
@@ -264,7 +267,7 @@ impl<'s> Trial<'s> {
         template.chars().map(replace).collect()
     }
 
-    /// Returns the entry of the mistake and the rows that it has changed.
+    /// Returns the Raft index of the mistake and the rows that it has changed.
     fn make_mistake(&mut self, template: &str) -> (String, BTreeSet<String>) {
         let before = self.with_mistake.state();
         loop {
@@ -332,7 +335,8 @@ impl<'s> Trial<'s> {
         }
     }
 
-    /// The command that ends a refusal must succeed, and a revert must change something.
+    /// Runs the command suggested at the end of a refusal. Asserts that it succeeds, and that it
+    /// changes the data if and only if it is a revert.
     fn follow_advice(&self, refusal: &str, before: &BTreeSet<String>) {
         let command = refusal.lines().last().unwrap().trim();
         assert!(command.starts_with("quorlite "), "{}", self.transcript.join("\n"));

@@ -1,4 +1,5 @@
-//! Scripts and the shell run in a session, as `sqlite3` runs them on a connection.
+//! Tests that scripts and the shell run in a server session, which behaves like the single
+//! connection on which `sqlite3` runs them.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -10,7 +11,7 @@ use crate::support::server::{Options, Server};
 use crate::support::skipping::lacks;
 use crate::support::{database, eventually};
 
-/// Each runs on the database that the earlier ones have left. The flag says whether it succeeds.
+/// Scripts, each with whether it succeeds. Each runs on the database that the earlier ones left.
 const SCRIPTS: [(&str, bool); 12] = [
     (
         "CREATE TABLE p(id INTEGER PRIMARY KEY, name UNIQUE);
@@ -222,7 +223,8 @@ fn a_transaction_above_the_limit_of_a_request_is_still_whole() {
     assert_eq!(orders(&server), 54);
 }
 
-/// Runs the client on `first`. Once it has printed 17, changes the leader and gives it `rest`.
+/// Sends `first` to the client. Once the client has printed 17, changes the leader and sends
+/// `rest`. Returns the exit status and the remaining output, including standard error.
 fn across_a_change_of_leader(arguments: &[&str], first: &str, rest: &str) -> (Option<i32>, String) {
     let old = with_orders(Server::fresh());
     let new = Options::default().flags(&["-join", &old.raft().to_string()]).start();
@@ -274,8 +276,9 @@ fn nor_of_one_in_a_script() {
     assert_lost(&["script", "-"], &filler, 1);
 }
 
-/// Runs the client against a server that refuses sessions so. Also returns how many statements or
-/// transactions it has sent in the old way.
+/// Runs the client against a server that refuses sessions with this status line and body. Also
+/// returns how many statements or transactions the client sent through the sessionless `/db/`
+/// routes.
 fn without_sessions(
     refusal: (&'static str, &'static str),
     more: &[&str],
@@ -322,7 +325,7 @@ fn the_benchmark_runs_over_hrana() {
     let server = Server::fresh();
     let arguments =
         ["bench", "--workload", "hrana", "--clients", "2", "--seconds", "0.1", "--json"];
-    // On a slow machine nothing may end within the time, so only errors count.
+    // On a slow host no request may finish in time, so only errors are checked.
     let ran = quorlite(&server, &arguments).run();
     assert_eq!(ran.stdout.matches("\"hrana-").count(), 4, "{}", ran.stderr);
     assert!(!ran.stdout.contains("message"), "{}", ran.stdout);

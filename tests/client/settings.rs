@@ -1,4 +1,4 @@
-//! `quorlite settings`. A second node is a read replica, so the first one always leads.
+//! Tests of `quorlite settings`. Any second node is a read replica, so the first node always leads.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ fn settings(server: &Server, words: &str) -> RunOutput {
     quorlite(server, &words).run()
 }
 
-/// The value and its source.
+/// Returns a setting's value and its source, as a JSON pair.
 fn shown(server: &Server, name: &str) -> Value {
     let all: Value = serde_json::from_str(&settings(server, "--json").expect()).unwrap();
     let row = all["settings"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();

@@ -1,4 +1,5 @@
-//! The shop of `quorlite bench`.
+//! Tests of the `shop-*` workloads of `quorlite bench`, which simulate a shop with customers, items
+//! and sales.
 
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -11,14 +12,14 @@ use crate::support::eventually;
 use crate::support::memory::least_budget;
 use crate::support::server::{Options, Server};
 
-/// Far longer than a slow machine takes to fill a small shop and to write a few rows.
+/// Far longer than a slow host takes to fill a small shop and to write a few rows.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 const SMALL: [&str; 5] = ["bench", "--customers", "95", "--clients", "2"];
 
 const WARNING: &str = "shop: the server does not enforce foreign keys";
 
-/// A benchmark that is killed, so that its tables stay.
+/// A running benchmark. Dropping it kills the process, so that its tables are not cleaned up.
 struct Running(Child);
 
 impl Drop for Running {
@@ -93,7 +94,7 @@ fn every_workload_reports_and_leaves_the_tables_of_others() {
     for table in ["customer", "item", "sale"] {
         server.execute(&[&format!("CREATE TABLE {table} AS SELECT 'mine' AS note")]);
     }
-    // On a slow machine nothing may end within the time, so the exit status does not count.
+    // On a slow host no request may finish in time, so the exit status is not checked.
     let ran = quorlite(&server, &briefly(&["--workload", "insert,shop", "--json"])).run();
     let report: Value = serde_json::from_str(&ran.stdout).unwrap();
     let lines = report["lines"].as_array().unwrap();

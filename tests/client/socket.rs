@@ -1,4 +1,5 @@
-//! `-http-socket`. `cluster/recipes.rs` has a user that a follower vouches for.
+//! Tests of `-http-socket`, which serves the API on a Unix socket. `cluster/recipes.rs` tests a
+//! socket user whose requests a follower forwards to the leader.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,6 @@
-//! Each time takes `7d`, and each size `10MB`. The lists come from the programs and their source.
+//! Tests that every duration accepts `7d` and every size accepts `10MB`. The lists of flags,
+//! options and parameters are read from the programs and their source, so new ones are covered
+//! automatically.
 
 use serde_json::json;
 
@@ -6,7 +8,7 @@ use super::program::{quorlite, quorlite_alone};
 use crate::backups::test_target::TestTarget;
 use crate::support::server::{Options, Server, run};
 
-/// The options in a help text that take a time or a size, each with such a value.
+/// Returns the options in a help text that accept a duration or a size, each with a sample value.
 fn options_in(help: &str) -> Vec<(&str, &'static str)> {
     let words: Vec<_> = help.split_whitespace().collect();
     let options = words.windows(2).filter(|pair| pair[0].starts_with('-'));
@@ -78,7 +80,8 @@ fn files_and_urls() {
     let url = format!("file://{}?", target.beside("usb").display());
     let add = |more| quorlite(&node, &["backups", "add", &format!("{url}{more}")]).run().expect();
     add("interval=7d&log=7d&keep=7.5d&min_free=10MB&max_rate=10MB");
-    // The record has the units of release 0.5.0.
+    // The stored record uses the units of release 0.5.0, so adding the target in those units
+    // changes nothing.
     let said =
         add("interval=168h0m0s&log=168h0m0s&keep=180h0m0s&min_free=10485760&max_rate=10485760");
     assert!(said.contains("unchanged"), "{said}");

@@ -1,4 +1,5 @@
-//! `watch`, against a real server and against one that cannot wait.
+//! Tests of `quorlite watch`, against a real server and against an older one that cannot wait for
+//! changes.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -102,7 +103,7 @@ fn a_frozen_node_is_left_and_a_silent_one_is_not() {
         server.execute(&[&format!("CREATE TABLE t AS SELECT {number} AS a")]);
         server
     });
-    // Without a timeout, only the probe can end the wait.
+    // With the HTTP timeout disabled, only the client's probe of the node can end the wait.
     let other = second.http().to_string();
     let words = ["-a", &other, "-t", "0s", "watch", "--until", "SELECT a = 2 FROM t"];
     let idle = quorlite(&first, &[&words[..], &["--timeout", "5s"]].concat()).run();

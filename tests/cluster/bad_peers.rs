@@ -1,5 +1,5 @@
-//! Garbage on the Raft port, nodes of other clusters, invalid files and duplicate ids are rejected
-//! with a reason and do not disturb the cluster.
+//! Tests that garbage on the Raft port, nodes of other clusters, invalid `peers.json` files and
+//! duplicate node ids are rejected with a reason and do not disturb the cluster.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,7 +11,7 @@ use crate::cluster::harness::{Cluster, Plan};
 use crate::cluster::scenario::{Scenario, seed};
 use crate::support::{Random, eventually};
 
-/// Timeout for a node that cannot start to exit.
+/// Timeout for a node to exit after a failed start, and for the other waits in this file.
 const ENDS_MAX: Duration = Duration::from_secs(90);
 
 fn start(nodes: usize) -> Cluster {
@@ -85,7 +85,8 @@ fn a_name_that_is_taken_is_no_second_member() {
 fn a_node_with_data_does_not_join_another_cluster() {
     let (mut one, other) = (start(1), start(1));
     one.node(1).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
-    // The write is first in the log alone, and after the clean stop in the database.
+    // On the first pass the write is only in the Raft log. After the clean stop it is in the
+    // database file.
     one.node_mut(1).kill9();
     for _ in 0..2 {
         let said = refused(&mut one, 1, &other.node(1).advertised.to_string());

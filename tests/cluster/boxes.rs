@@ -1,7 +1,8 @@
-//! Runs the page "Three boxes" as printed, on three network namespaces with Debian's host files.
+//! Runs the commands of the manual page "Three boxes" exactly as printed, on three simulated hosts.
 //!
-//! Each box has its own `/etc`, `/var/lib` and `/mnt`. Scripts stand in for `sudo` and `dpkg`,
-//! and run the server as the user `quorlite`. `TRANSCRIPT=1` prints what happens.
+//! Each host is a network namespace with a Debian-style `/etc/hosts` and its own `/etc`, `/var/lib`
+//! and `/mnt`. Shell functions stand in for `sudo` and `dpkg`, and run the server as the user
+//! `quorlite`. Set `TRANSCRIPT=1` to print each command and its output.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,6 +16,7 @@ use super::namespaces::Namespaces;
 use crate::support::eventually;
 use crate::support::programs::server_program;
 
+/// The shell script that precedes each command and sets up the host's name, mounts and stand-ins.
 const ENTER: &str = r#"set -e
 cd "$BOX"
 hostname "$NAME"
@@ -40,7 +42,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 struct Boxes {
     namespaces: Namespaces,
     folder: tempfile::TempDir,
-    /// The last token, public key and name of a cluster that a command has printed.
+    /// The most recent join token, public key and cluster name that a command printed. They replace
+    /// the placeholders `TOKEN`, `KEY` and `CLUSTER` in later commands.
     token: String,
     key: String,
     cluster: String,
@@ -63,7 +66,7 @@ impl Boxes {
     fn kill(&self, number: usize) {
         if let Ok(pid) = fs::read_to_string(self.of(number).join("pid")) {
             kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).ok();
-            // Its ports are free only when its last thread has ended.
+            // The node's ports are free only once its last thread has exited.
             eventually("the node has ended", PATIENCE, || {
                 let status = fs::read_to_string(format!("/proc/{}/status", pid.trim()));
                 let is_zombie = |it: &str| it.contains("(zombie)") && it.contains("Threads:\t1\n");
@@ -73,7 +76,7 @@ impl Boxes {
         }
     }
 
-    /// Puts a new box in the place of the old one. The operator's own files stay.
+    /// Replaces a host with a freshly installed one. The operator's home directory is kept.
     fn renew(&self, number: usize) {
         self.kill(number);
         let root = self.of(number);
@@ -94,9 +97,10 @@ impl Boxes {
         fs::write(root.join("etc/group"), "root:x:0:\nquorlite:x:999:\n").unwrap();
     }
 
+    /// Runs a shell command on a host. Returns whether it succeeded, and its output.
     fn attempt(&self, number: usize, typed: &str) -> (bool, String) {
         let typed = typed.replace("CLUSTER", &self.cluster);
-        // A token can contain the letters of another placeholder, so it comes last.
+        // A token can contain the letters of another placeholder, so `TOKEN` is replaced last.
         let typed = typed.replace("KEY", &self.key).replace("TOKEN", &self.token);
         let prefix = self.namespaces.prefix(number);
         let mut command = Command::new(&prefix[0]);
@@ -137,7 +141,7 @@ impl Boxes {
         self.step_on(step, 3)
     }
 
-    /// Like [`Self::step`] on the boxes up to `last`.
+    /// Like [`Self::step`], but only on the hosts 1 to `last`.
     fn step_on(&mut self, step: usize, last: usize) -> String {
         let page = quorlite::manual::find("three-boxes").unwrap().text;
         let text = page.split("\n## ").find(|part| part.starts_with(&format!("{step}. "))).unwrap();

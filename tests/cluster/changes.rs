@@ -1,4 +1,4 @@
-//! Change data capture on real nodes, with endpoints and leaders that fail.
+//! Tests change data capture (CDC) on real nodes, with failing endpoints and failing leaders.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,12 +21,13 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v)";
 
-/// A status with which the endpoint never answers.
+/// A pseudo status that makes the endpoint accept requests but never respond.
 const HANGS: u16 = 0;
 
-/// The status to answer with, and the batches that got 200.
+/// The HTTP status that the endpoint responds with, and the batches that it has accepted with 200.
 type Received = Arc<Mutex<(u16, Vec<Value>)>>;
 
+/// A mock HTTP endpoint for CDC events. `flags` makes a node deliver to it.
 struct Endpoint {
     received: Received,
     flags: Vec<&'static str>,
@@ -82,6 +83,7 @@ impl Endpoint {
     }
 }
 
+/// Handles one request. Returns `None` once the connection is closed.
 fn serve(stream: &mut BufReader<TcpStream>, received: &Received) -> Option<()> {
     let head = stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
     let length = head.filter_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).last();
@@ -135,7 +137,7 @@ fn a_leader_that_got_a_copy_fetches_the_events_before_it() {
     let late = cluster.others(cluster.leader())[0];
     cluster.kill9(late);
     (2..=30).for_each(|id| insert(&cluster, id));
-    // A load cuts the log on both running nodes.
+    // A load compacts the log on both running nodes, so the third one will need a snapshot.
     let leader = cluster.node(cluster.leader());
     assert!(leader.request("POST", "/db/load", &leader.get("/db/backup").body).is_success());
     cluster.spawn(late);
@@ -253,7 +255,8 @@ fn only_the_committed_rows_of_a_transaction_are_events() {
     let endpoint = Endpoint::start(200, json!({}));
     let server = Options::default().flags(&endpoint.flags).start();
     let (mut stream, file) = (Stream::to(server.http()), server.get("/db/backup").body);
-    // The restore closes the draft's connection with its transaction open.
+    // The restore closes the connection of the draft (the overlay in which the leader runs SQL)
+    // while its transaction is open.
     stream.all(&["BEGIN", TABLE, "INSERT INTO t(id) VALUES(9)"]);
     assert_eq!(server.post_bytes("/db/load", &file).status(), 200);
     stream.all(&["ROLLBACK"]);
@@ -308,7 +311,7 @@ fn a_box_that_was_off_delivers_all_events_since_the_setting() {
     };
     post("/settings", body.as_bytes());
     (2..=5).for_each(|id| insert(&cluster, id));
-    // A load cuts the log, so the setting reaches that box in a snapshot.
+    // A load compacts the log, so the setting reaches the stopped node in a snapshot.
     post("/db/load", &cluster.node(cluster.leader()).get("/db/backup").body);
     cluster.spawn(late);
     let has_it = || cluster.node(late).said().find("took over the leader's");

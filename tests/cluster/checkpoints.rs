@@ -1,5 +1,5 @@
-//! What a node does although it seldom makes a checkpoint: it restarts with its latest data, and its
-//! files shrink after a VACUUM.
+//! Tests two things that must work even though checkpoints are rare: a node restarts with its
+//! latest committed data, and its files shrink after a VACUUM.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,8 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::node::Node;
 use crate::support::eventually;
 
-/// Where each sector of `raft/watermark` has the term and the index of the committed entry.
+/// The position of the committed entry's term and index in each sector of `raft/watermark` (the
+/// file that records how far the log is synced and committed).
 const COMMITTED: std::ops::Range<usize> = 68..84;
 
 const SECTOR_BYTES: usize = 512;
@@ -20,7 +21,8 @@ fn raft(node: &Node) -> Value {
     node.ask_patiently("/status")["store"]["raft"].take()
 }
 
-/// Starts only this node. Returns its first answer, and how many entries it then has not applied.
+/// Starts only this node, queries it and kills it. Returns the rows of its first response, and the
+/// number of unapplied entries that it then reports in `X-QUORLITE-UNAPPLIED`.
 fn read_alone(cluster: &mut Cluster, number: usize) -> (Value, String) {
     let target = "/db/query?level=none&q=SELECT%20v%20FROM%20t";
     cluster.spawn(number);
@@ -70,7 +72,7 @@ fn after_a_power_cut_a_lone_node_serves_what_was_committed_and_no_more() {
         assert_eq!(read_alone(&mut cluster, leader).0, rows);
     }
     assert_eq!(read_alone(&mut cluster, others[0]), (rows.clone(), String::new()));
-    // An older release has recorded only the last change.
+    // Simulate an older release, which recorded only the last entry that changed data.
     let path = watermark(cluster.node(others[1]));
     let mut bytes = fs::read(&path).unwrap();
     bytes.chunks_mut(SECTOR_BYTES).for_each(|sector| sector[COMMITTED.start..].fill(0));
@@ -99,7 +101,7 @@ fn a_vacuum_shrinks_the_files_of_busy_nodes_and_the_advice_frees_the_past() {
         let Some(mut cluster) = Cluster::start(plan) else { return };
         cluster.node(1).execute(&["CREATE TABLE t AS SELECT randomblob(5000000) AS v"]);
         cluster.converge(CONVERGE_MAX);
-        // On the others, the rows never reach the main file.
+        // Only node 1 makes a checkpoint, so on the others the rows never reach the main file.
         cluster.node(1).request("POST", "/snapshot", b"");
         let asked = cluster.others(cluster.leader()).pop().unwrap_or(1);
         let host = cluster.node(asked).http.to_string();

@@ -1,5 +1,5 @@
-//! Database corruption under load. The damaged node detects it, never serves damaged data as valid,
-//! and heals from its peers without losing its log or vote.
+//! Tests database corruption in a running cluster. The damaged node must detect it, never serve
+//! damaged data as valid, and repair itself from its peers without losing its log or its vote.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use crate::support::corrupt;
 use crate::support::eventually;
 use crate::support::programs::server_program;
 
+/// The text of the row that the tests look for and corrupt in the database file.
 const NEEDLE: &str = "a row that nobody will ever write again";
 
 /// Timeout for a scrub or repair of a small database on a busy machine.
@@ -58,7 +59,7 @@ fn known(cluster: &Cluster, number: usize) -> Value {
     cluster.node(number).ask("/status?key=store.quorlite.scrub")
 }
 
-/// Runs a scrub on a node and returns its report.
+/// Runs a scrub (a check of the whole database) on a node and returns its report.
 fn scrub(cluster: &Cluster, number: usize) -> Value {
     let before = known(cluster, number)["finished"].as_u64();
     let begun = cluster.node(number).request("POST", "/scrub", b"");
@@ -88,8 +89,8 @@ fn assert_not_served(cluster: &Cluster, number: usize) {
     assert_eq!(node.get("/readyz").status(), 503, "it is not ready");
 }
 
-/// Changes the row in a stopped node's file, and gives it a mark as 0.2.0 wrote it. The node then
-/// takes the wrong bytes for right.
+/// Corrupts the row in a stopped node's file, and rewrites its checkpoint record (`Mark`) in the
+/// format of 0.2.0, without page checksums. The node then cannot detect the corruption by itself.
 fn rot_unseen(cluster: &Cluster, number: usize) {
     rot(cluster, number);
     let folder = cluster.node(number).directory().join("db");
@@ -177,7 +178,7 @@ fn a_scrub_says_which_tables_and_nodes_it_has_left_out() {
 fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader() {
     let Some(mut cluster) = Cluster::start(plan()) else { return };
     plant(&cluster);
-    // Only the two victims have this row, and only in their logs.
+    // Only the two victims will have the row `late`, and only in their logs.
     let [sound, victim] = cluster.others(cluster.leader())[..] else { panic!("there are three") };
     let victims = [cluster.leader(), victim];
     cluster.kill9(sound);
@@ -193,7 +194,7 @@ fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader()
         assert!(read.text().contains("is damaged"), "{}", read.text());
         let node = cluster.node(number);
         assert_eq!(node.get("/readyz").status(), 503, "it is not ready");
-        // Entries that are not yet applied refuse a backup with 503, before the damage does.
+        // While entries are unapplied, a backup fails with 503 before the damage is reported.
         let backup = node.get("/db/backup?noleader");
         assert!(matches!(backup.status(), 500 | 503), "{}", backup.text());
         let backup = node.get("/db/backup?noleader&incomplete");
@@ -239,7 +240,7 @@ fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
     for number in cluster.others(victim) {
         let file = corrupt::database_in(cluster.node(number).directory());
         eventually("the old page is gone", WORK_MAX, || {
-            // With the log in place, the leader sends its database only to a node that asks.
+            // Keep the log, so that the leader sends its database only if the node requests it.
             cluster.node(number).request("POST", "/snapshot?trailing_logs=1000", b"");
             (corrupt::count_text(&file, "500 AND SOME MORE") == 1).then_some(())
         });
@@ -274,7 +275,7 @@ fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
         assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE), 1);
         assert!(!node.said().contains("exchanged"), "{}", node.said());
     }
-    // This is what the message advises.
+    // Follow the advice in the error message.
     let sound = cluster.others(wrong)[0];
     cluster.kill9(sound);
     let file = cluster.scratch().join("rescued.db");
@@ -293,7 +294,7 @@ fn an_index_page_that_all_nodes_have_lost_is_rebuilt() {
     for node in &cluster.nodes {
         eventually("it has the index", WORK_MAX, || has_table(node, "loud").then_some(()));
     }
-    // A running node has the page in memory too.
+    // Stop the nodes first, because a running node also has the page in memory.
     let leader = cluster.leader();
     let all = [vec![leader], cluster.others(leader)].concat();
     for &number in all.iter().rev() {

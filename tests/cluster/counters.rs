@@ -1,14 +1,15 @@
-//! The counters of `/debug/vars` that only a cluster moves.
+//! Tests the counters of `/debug/vars` that change only in a cluster.
 
 use std::time::Duration;
 
 use crate::cluster::harness::{Cluster, Plan};
 use crate::support::eventually;
 
-/// Timeout for an event on a busy machine.
+/// Timeout for an event to be counted on a busy machine.
 const COUNTED_MAX: Duration = Duration::from_secs(90);
 
-/// Starts a sole voter, which cannot lose its leadership, and a replica that needs its database.
+/// Starts a sole voter, which cannot lose its leadership, and a read replica that joins by
+/// snapshot.
 fn leader_and_replica() -> Cluster {
     let plan = Plan { nodes: 1, ..Plan::steady() };
     let mut cluster = Cluster::start(plan).expect("loopback needs no permission");

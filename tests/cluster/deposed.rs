@@ -1,4 +1,4 @@
-//! A statement that is still running when its node loses the leadership.
+//! Tests what happens to a statement that is still running when its node loses the leadership.
 
 use serde_json::{Value, json};
 
@@ -7,11 +7,12 @@ use crate::cluster::node::Node;
 use crate::support::client::Client;
 use crate::support::eventually;
 
-/// Runs for ever while the table `t` is empty, and otherwise inserts one row at once.
+/// Runs forever if the table `t` is empty, and otherwise inserts one row immediately.
 const ENDLESS_WHILE_EMPTY: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
     WHERE NOT EXISTS (SELECT 1 FROM t)) INSERT INTO t SELECT max(i) FROM n";
 
-/// Returns the client of a statement that blocks the leader's writer.
+/// Sends a statement that blocks the leader's writer thread. Returns the client that awaits its
+/// response.
 fn block_writer(leader: &Node, target: &str) -> Client {
     leader.execute(&["CREATE TABLE t(v)"]);
     let mut client = Client::connect(leader.http).unwrap();

@@ -1,4 +1,5 @@
-//! Nodes stay identical after writes that depend on the machine, clock, memory or query planner.
+//! Tests that nodes stay identical after writes whose result depends on the machine, the clock,
+//! memory or the query planner.
 
 use serde_json::json;
 
@@ -13,7 +14,7 @@ const REQUESTS: &[&[&str]] = &[
         "CREATE INDEX IF NOT EXISTS ta ON t(a)",
         "CREATE TABLE IF NOT EXISTS joined (id INTEGER PRIMARY KEY, x, y)",
     ],
-    // A statement that locks itself out, and an FTS table that is its own content table.
+    // A statement that conflicts with its own lock, and an FTS table that is its own content table.
     &[
         "CREATE VIRTUAL TABLE IF NOT EXISTS rt USING rtree(id, x1, x2)",
         "INSERT INTO rt SELECT NULL, id, id + 1 FROM t",

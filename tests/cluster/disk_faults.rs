@@ -1,6 +1,9 @@
-//! One fault of the disk at a time, in each file of a node, judged by plain SQLite.
+//! Injects one random disk fault at a time into a node's files, and checks the node's answers and
+//! backups against a plain SQLite database that receives the same writes.
 //!
-//! `DISK_FAULTS` sets the number of trials, and `CLUSTER_SEED` their order.
+//! A member of a cluster must recover by itself. A single node may instead print advice, which the
+//! test follows as an operator would. `DISK_FAULTS` sets the number of trials, and `CLUSTER_SEED`
+//! seeds their choice.
 
 mod cards;
 
@@ -23,14 +26,14 @@ use crate::support::{Random, corrupt, database, environment_number, eventually, 
 
 const HEAL_MAX: Duration = Duration::from_secs(120);
 
-/// Marks the message of a failure that is wrong or lost data.
+/// The prefix of a panic message that reports wrong or lost data.
 const WRONG: &str = "WRONG DATA";
 
 const ROWS: u64 = 400;
 const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
 
-/// The files to harm. The large ones stand twice.
+/// The files to damage. The large ones are listed twice, so that they are picked more often.
 const FILES: [&str; 10] = [
     "db/database",
     "db/database",
@@ -70,17 +73,19 @@ enum When {
     Killed,
 }
 
-/// How a trial has ended. A later one is worse.
+/// How a trial ended, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     HealedOrNoEffect,
-    /// The process has ended once, and its supervisor has started it.
+    /// The process exited once, and its supervisor restarted it.
     HealedByRestart,
-    /// It has refused the page, and `quorlite repair --from` has brought it.
+    /// The node rejected a damaged page, and `quorlite repair --from` replaced the page from a
+    /// backup.
     RepairedByAdvice,
-    /// It has not started, or has refused all SQL, and its advice has led to the data.
+    /// The node did not start or refused all SQL, and following its advice recovered the data.
     RestoredByAdvice,
-    /// No node can tell a damaged last write from one that a power cut has interrupted.
+    /// The last write was lost, because a node cannot distinguish a damaged last write from one
+    /// that a power cut interrupted.
     LastWriteDropped,
 }
 
@@ -93,19 +98,19 @@ struct FaultFixture {
     /// The writes since the backup of this trial.
     writes: Vec<String>,
     outcome: Outcome,
-    /// How often the victim's process has ended by itself in this trial.
+    /// How often the victim's process has exited by itself in this trial.
     ends: u32,
 }
 
 impl DiskFault {
-    /// `older` is what the file held some writes ago.
+    /// Damages the file at `path`. `older` is the file's content from a few writes ago.
     fn inflict(self, path: &Path, older: &[u8], random: &mut Random) {
         let bytes = fs::read(path).unwrap_or_default();
         if bytes.is_empty() {
             return;
         }
         let pages: Vec<&[u8]> = bytes.chunks(PAGE_BYTES).collect();
-        // A log ends with the zeros that it is yet to fill.
+        // A log file ends with preallocated zeros, which are not worth damaging.
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
         let (at, page) = (random.place(used), random.place(used.div_ceil(PAGE_BYTES)));
         match self {
@@ -143,7 +148,7 @@ impl FaultFixture {
         truth.execute_batch(SCHEMA).unwrap();
         cluster.node(cluster.leader()).execute(&[SCHEMA]);
         let (random, outcome) = (Random(seed()), Outcome::HealedOrNoEffect);
-        // A follower may lack the table for a moment.
+        // A follower may briefly not have the table yet, so NULL is a valid state.
         let (states, writes) = (vec![Value::Null], Vec::new());
         let mut fixture = Self { cluster, truth, random, states, writes, outcome, ends: 0 };
         fixture.await_truth_everywhere();
@@ -173,7 +178,7 @@ impl FaultFixture {
         self.cluster.scratch().join("backup.db")
     }
 
-    /// The last backup of the victim's own files.
+    /// The path of the latest backup taken from the victim's own files.
     fn copy(&self) -> PathBuf {
         self.cluster.scratch().join("copy.db")
     }
@@ -182,7 +187,8 @@ impl FaultFixture {
         self.outcome = self.outcome.max(outcome);
     }
 
-    /// Starts a node that has ended, as its supervisor would, and follows a single node's advice.
+    /// Restarts a node that has exited, as its supervisor would. For a damaged single node, follows
+    /// the advice that it prints.
     fn supervise(&mut self, number: usize) {
         let node = self.cluster.node_mut(number);
         if node.ended().is_some() {
@@ -205,6 +211,7 @@ impl FaultFixture {
         }
     }
 
+    /// Runs the `quorlite` client against node 1. Returns whether it succeeded.
     fn client(&self, words: &[&str]) -> bool {
         let port = self.cluster.node(1).http.port().to_string();
         let words = [&["-H", "127.0.0.1", "-p", &port], words].concat();
@@ -213,7 +220,8 @@ impl FaultFixture {
         ran.status == Some(0)
     }
 
-    /// Rescues what the message promises. Then it restores the backup, and repeats later writes.
+    /// Checks that `quorlited rescue` recovers what the node's message promises. Then restores the
+    /// backup and repeats the later writes.
     fn restore(&mut self, number: usize) {
         let node = self.cluster.node(number);
         let (said, directory) = (node.said(), node.directory().display().to_string());
@@ -236,7 +244,8 @@ impl FaultFixture {
         self.note(Outcome::RestoredByAdvice);
     }
 
-    /// An update can be repeated until it is acknowledged.
+    /// Writes to the reference database and to the cluster. The update is idempotent, so it is
+    /// retried until it is acknowledged.
     fn write(&mut self, victim: usize) {
         let (id, value) = (self.random.below(ROWS) + 1, self.random.next());
         let sql = format!("UPDATE t SET v = 'then {value}' WHERE id IN ({id}, {id} + 150)");
@@ -254,7 +263,8 @@ impl FaultFixture {
         json!(self.truth.query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
     }
 
-    /// What a ready node answers, which must be a recent state.
+    /// Reads from a node and asserts that the result is a recent state. Returns `None` if the node
+    /// fails the read or is not ready.
     fn read(&mut self, number: usize) -> Option<Value> {
         self.supervise(number);
         let (node, body) = (self.cluster.node(number), json!([READ]).to_string());
@@ -275,7 +285,8 @@ impl FaultFixture {
         }
     }
 
-    /// Waits for a backup of the node's own files that has the truth.
+    /// Waits until a backup of the node's own files, saved to `file`, matches the reference
+    /// database.
     fn await_sound_files(&mut self, number: usize, file: &Path) {
         eventually("its files are sound", HEAL_MAX, || {
             self.supervise(number);
@@ -289,8 +300,8 @@ impl FaultFixture {
         });
     }
 
-    /// Leaves one write in the main file, and one in the log and perhaps in the WAL.
-    /// Returns the latter.
+    /// Begins a trial with two writes: one that reaches the main file, and one that stays in the
+    /// log and perhaps the WAL. Returns the SQL of the second.
     fn prepare(&mut self, victim: usize) -> String {
         (self.outcome, self.ends, self.states) = (Outcome::HealedOrNoEffect, 0, vec![self.truth()]);
         self.write(victim);
@@ -298,15 +309,15 @@ impl FaultFixture {
         self.cluster.node(victim).request("POST", "/snapshot", b"");
         self.write(victim);
         self.await_truth_everywhere();
-        // A node that starts again is behind for a moment, but never behind its checkpoint.
+        // A restarted node lags briefly, but is never behind its checkpoint.
         self.states.remove(0);
         fs::write(self.backup(), self.cluster.node(victim).get("/db/backup?noleader").body)
             .unwrap();
         std::mem::take(&mut self.writes).pop().unwrap()
     }
 
-    /// Waits until the victim takes writes and has sound files. A single node may have lost the
-    /// write `droppable`, and no other.
+    /// Waits until the victim accepts writes and has intact files. A single node may have lost the
+    /// write `droppable`, but no other.
     fn recover(&mut self, victim: usize, droppable: Option<&str>) {
         if self.is_alone() && eventually("it answers", HEAL_MAX, || self.read(1)) != self.truth() {
             let dropped = droppable.unwrap_or_else(|| panic!("{WRONG}: a write is lost"));
@@ -325,13 +336,14 @@ impl FaultFixture {
         });
     }
 
-    /// Returns the file that was harmed.
+    /// Runs one trial, and returns the name of the damaged file.
     fn trial(&mut self) -> &'static str {
         use DiskFault::{Flipped, Misplaced, Missing, Older, Shortened, Unreadable, Zeroed};
         let name = self.pick(&FILES);
         let fault = self.pick(&[Flipped, Zeroed, Older, Misplaced, Shortened, Missing, Unreadable]);
         let when = self.pick(&[When::Running, When::Stopped, When::Killed]);
-        // A disk does not unlink an open file. An older mark is an older data directory.
+        // Replace unrealistic faults: a disk does not unlink an open file, and an older checkpoint
+        // record amounts to an older data directory.
         let fault = match (fault, when) {
             (Missing, When::Running) => Zeroed,
             (Older, _) if name == "db/mark" => Flipped,
@@ -358,7 +370,8 @@ impl FaultFixture {
         }
         self.recover(victim, (name == "log" && when == When::Killed).then_some(&last_write));
         self.cluster.end_fault(victim);
-        // Some damage shows only at a start, and the next trial must meet none.
+        // Some damage shows only at startup. Restart now, so that it does not affect the next
+        // trial.
         if when == When::Running {
             self.cluster.node_mut(victim).terminate();
             self.cluster.spawn(victim);

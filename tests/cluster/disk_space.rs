@@ -1,4 +1,6 @@
-//! Large changes in a cluster: their files go away, and one that does not fit blocks no member.
+//! Tests large changes in a cluster with little disk space. Their detached bodies (files that hold
+//! a large entry's data outside the log) are deleted once applied, and a change that does not fit
+//! blocks no member.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -92,7 +94,7 @@ fn a_member_that_misses_a_write_on_full_disks_needs_no_copy() {
     cluster.kill9(absent);
     fill(cluster.node(absent));
     cluster.node(leader).execute(&["INSERT INTO t VALUES(1)"]);
-    // A node that is short of space shortens its log every two seconds.
+    // A node that is short of space compacts its log every two seconds.
     for _ in 0..5 {
         cluster.others(absent).into_iter().for_each(|live| fill(cluster.node(live)));
         std::thread::sleep(Duration::from_secs(1));

@@ -1,4 +1,5 @@
-//! A card loses neighbouring files together. The member comes back by itself.
+//! Tests the loss of several files at once, as when an SD card loses an erase block. The member
+//! must recover from its peers without an operator.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +21,8 @@ fn filled(plan: Plan) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// Fills the files whose paths in the data directory begin with one of `prefixes`.
+/// Overwrites with `byte` every file whose path in the data directory begins with one of
+/// `prefixes`.
 fn erase(directory: &Path, prefixes: &[&str], byte: u8) {
     for folder in ["", "db", "raft", "past"] {
         for file in fs::read_dir(directory.join(folder)).into_iter().flatten().flatten() {
@@ -37,6 +39,7 @@ fn write(cluster: &Cluster, sql: &str) {
     eventually("a write", CONVERGE_MAX, || cluster.try_write(cluster.leader(), sql).then_some(()));
 }
 
+/// The size of the last delta (the pages that differ from a peer's database) that the node fetched.
 fn last_delta_bytes(cluster: &Cluster, number: usize) -> u64 {
     let said = cluster.node(number).said();
     let (_, rest) = said.rsplit_once("by a delta of ").expect("it has taken a delta");
@@ -46,7 +49,8 @@ fn last_delta_bytes(cluster: &Cluster, number: usize) -> u64 {
 #[test]
 fn a_member_comes_back_whichever_files_are_erased() {
     let Some(mut cluster) = filled(Plan::default()) else { return };
-    // Node 1 has no -join. Each write needs the victim of the round before.
+    // Node 1 has no `-join` flag. In each round, the write needs the previous victim for its
+    // majority.
     let rounds: [(usize, &[&str]); 4] = [
         (2, &["db/mark", "db/sums"]),
         (3, &["identity"]),
@@ -132,7 +136,7 @@ fn two_new_boxes_elect_a_leader_whichever_loses_its_log() {
 fn one_of_two_boxes_comes_back_without_a_leader() {
     let Some(mut cluster) = filled(Plan { nodes: 2, ..Plan::default() }) else { return };
     write(&cluster, "UPDATE t SET v = 'last'");
-    // Node 2 then stands at an entry that the log of node 1 no longer has.
+    // Compact node 1's log, so that it no longer has the entry that node 2 has reached.
     cluster.node(1).request("POST", "/snapshot?trailing_logs=1", b"");
     cluster.kill9(2);
     cluster.kill9(1);
@@ -159,7 +163,7 @@ fn a_member_keeps_its_database_until_a_majority_is_sound() {
     });
     assert!(fs::read(&file).unwrap() == before, "it has changed its database");
 
-    // A caller that only names a member gets no data.
+    // A caller that merely claims to be a member gets no data.
     let call = |number: usize, name, question| {
         let (address, way) = (cluster.node(number).advertised.to_string(), Default::default());
         quorlite::transport::call(&address, name, &question, way, CONVERGE_MAX)

@@ -1,4 +1,5 @@
-//! SQLite extensions: their sources, bad files, and a node that lacks one.
+//! Tests SQLite extensions: loading from files, directories and archives, invalid files, and a node
+//! that does not have an extension.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -15,7 +16,7 @@ use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::server::Options;
 
-/// A folder with `twice.so`.
+/// A temporary directory with the compiled test extension `twice.so`.
 struct BuiltExtension(TempDir);
 
 impl BuiltExtension {

@@ -1,6 +1,8 @@
-//! Members that are restored from disk images end with identical databases, or report the fork.
+//! Tests members that are restored from old disk images. Such a member has forgotten entries and
+//! votes, so the cluster can fork: members commit different entries at the same index. The nodes
+//! must end up with identical databases, and report any writes that the fork lost.
 //!
-//! `IMAGE_RESTORES` and `CLUSTER_SEED` choose the length and the course of the randomized test.
+//! For the randomised test, `IMAGE_RESTORES` sets the number of rounds and `CLUSTER_SEED` the seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -44,7 +46,7 @@ fn try_insert(cluster: &Cluster, number: usize, name: &str) -> bool {
 /// Inserts a row, and waits until these nodes have applied it.
 fn insert(cluster: &Cluster, numbers: &[usize], name: &str) {
     eventually(name, CONVERGE_MAX, || try_insert(cluster, numbers[0], name).then_some(()));
-    // A node shows a row just before it records that the row is committed.
+    // A node shows a row just before it records that the row is committed, so add a later write.
     eventually("a later write", CONVERGE_MAX, || {
         cluster.try_write(numbers[0], "PRAGMA user_version = 1").then_some(())
     });
@@ -53,7 +55,7 @@ fn insert(cluster: &Cluster, numbers: &[usize], name: &str) {
     }
 }
 
-/// Empty while the node does not answer.
+/// The rows on a node, or an empty set if the node does not respond.
 fn names_on(cluster: &Cluster, number: usize) -> Names {
     let answer = cluster.node(number).ask("/db/query?level=none&q=SELECT+name+FROM+t");
     let rows = answer["results"][0]["values"].as_array().into_iter().flatten();
@@ -70,7 +72,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
-/// The node stays down.
+/// Kills a node and copies its data directory. Does not restart the node.
 fn take_image(cluster: &mut Cluster, number: usize, name: &str) -> PathBuf {
     cluster.kill9(number);
     let image = cluster.scratch().join(format!("image-{number}-{name}"));
@@ -78,7 +80,7 @@ fn take_image(cluster: &mut Cluster, number: usize, name: &str) -> PathBuf {
     image
 }
 
-/// The node stays down.
+/// Kills a node and replaces its data directory with `image`. Does not restart the node.
 fn restore_image(cluster: &mut Cluster, number: usize, image: &Path) {
     cluster.kill9(number);
     cluster.node_mut(number).wipe();
@@ -99,7 +101,7 @@ fn why_not_ready(cluster: &Cluster, number: usize) -> String {
     reply.map_or_else(|error| error.to_string(), |reply| reply.text())
 }
 
-/// Runs the commands in a message about a stalemate, in their order.
+/// Runs, in order, the `quorlite` commands that a message about a fork recommends.
 fn follow_advice(cluster: &Cluster, message: &str) {
     for command in message.split('`').filter_map(|text| text.strip_prefix("quorlite ")) {
         let mut words: Vec<&str> = command.split(' ').collect();
@@ -111,8 +113,8 @@ fn follow_advice(cluster: &Cluster, message: &str) {
     }
 }
 
-/// Nodes 1 and 2 commit `lost_changes`. Node 2 then goes back to an image, and commits `new` with
-/// node 3, which has missed them. Node 1 is down in the end.
+/// Creates a fork. Nodes 1 and 2 commit `lost_changes` while node 3 is down. Node 2 is then
+/// restored from an older image and commits the row `new` with node 3. Leaves node 1 stopped.
 fn fork(cluster: &mut Cluster, lost_changes: impl FnOnce(&Cluster)) {
     let image = take_image(cluster, 2, "old");
     cluster.spawn(2);
@@ -167,8 +169,8 @@ fn a_lost_lock_is_reported() {
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "locks or members"]);
 }
 
-/// Node 2 has `paid`, and ignores node 1, whose image is from when it was the only voter. Node 3
-/// has `paid` too, and is down.
+/// Restores node 1 from an image taken when it was the only voter. Node 2 has the later row `paid`
+/// and ignores node 1. Node 3 also has `paid`, but is stopped.
 fn meet_former_sole_voter() -> Cluster {
     let mut cluster = start(Plan::default());
     ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["demote", id]));
@@ -227,7 +229,8 @@ fn a_forked_member_that_the_leader_does_not_list_says_how_to_rejoin() {
     assert_eq!(saved_names(&cluster, 3), names(["paid"]));
 }
 
-/// No leadership id shows a fork from before the upgrade, or one within a virtual machine's memory.
+/// Leadership ids cannot reveal a fork from before the upgrade that introduced them, or one caused
+/// by restoring a virtual machine's memory. The chain of page checksums reveals it instead.
 #[test]
 fn a_database_on_another_page_chain_is_saved_before_its_repair() {
     let mut cluster = start(Plan::default());
@@ -307,7 +310,7 @@ fn saved_names(cluster: &Cluster, number: usize) -> Names {
 struct ImageTrial {
     cluster: Cluster,
     random: Random,
-    /// The images of each node's present data directory.
+    /// The disk images taken of each node's current data directory.
     images: BTreeMap<usize, Vec<PathBuf>>,
     written: u64,
     outcomes: BTreeMap<&'static str, u64>,

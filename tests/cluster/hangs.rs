@@ -1,4 +1,5 @@
-//! A disk that hangs costs its node the leadership, but only if the others can do without it.
+//! Tests hanging disks. A leader whose disk hangs gives up the leadership, but only if the other
+//! nodes can form a majority without it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,11 +13,12 @@ use crate::support::faults::Fault;
 
 const HUNG: &str = "the disk has not answered";
 
-/// Longer than a hang takes to be noticed, with the election timeout of `Plan::steady`.
+/// Longer than a node takes to detect a hang, given the election timeout of `Plan::steady`.
 const NOTICED_AFTER: Duration = Duration::from_secs(6);
 
 const INSERT: &str = "INSERT INTO t VALUES(1)";
 
+/// Starts a cluster with an empty table, and returns it with the number of its leader.
 fn start(plan: Plan) -> Option<(Cluster, usize)> {
     let mut cluster = Cluster::start(Plan { has_faults: true, ..plan })?;
     cluster.node(cluster.leader()).execute(&["CREATE TABLE t (a)"]);
@@ -25,7 +27,7 @@ fn start(plan: Plan) -> Option<(Cluster, usize)> {
     Some((cluster, leader))
 }
 
-/// Makes each read, write and sync of the node block, for the files below `folder`.
+/// Makes the node block in every read, write and sync of a file below `dir`.
 fn hang(cluster: &Cluster, number: usize, folder: &Path) {
     fs::write(folder.join(".hung"), "").unwrap();
     cluster.begin_fault(number, Fault::Hang);
@@ -57,7 +59,8 @@ fn a_leader_hands_over_when_its_disk_hangs_with_its_stderr() {
     cluster.node(leader).await_line("no longer Leader");
 }
 
-/// Stalls the disks of the leader and of `followers` others.
+/// Stalls the disks of the leader and of `followers` other nodes, and asserts that the leader stays
+/// in office and completes its write afterwards.
 fn leader_waits(nodes: usize, followers: usize) {
     let Some((cluster, leader)) = start(Plan { nodes, ..Plan::steady() }) else { return };
     let (term, stalled) =

@@ -1,4 +1,9 @@
-//! A test cluster with fault injection and cluster-wide checks.
+//! The harness of the cluster tests: runs several `quorlited` processes as one cluster.
+//!
+//! A test describes the cluster in a `Plan` and calls `Cluster::start`. The `Cluster` then injects
+//! network, disk, clock and power faults, finds the leader, and checks with `converge` that all
+//! nodes hold the same data. Nodes are numbered from 1. Some plans need privileges, for network
+//! namespaces or mounts; without them `start` returns `None` and the test skips itself.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -54,9 +59,9 @@ pub(crate) struct Plan {
     pub(crate) has_power_cuts: bool,
     pub(crate) seed: u64,
     pub(crate) election_timeout: &'static str,
-    /// Whether the nodes need a real disk. The usual temporary folder may be in memory.
+    /// Whether the nodes need a real disk. The usual temporary directory may be in memory.
     pub(crate) is_on_disk: bool,
-    /// The data directory of the last node, if it is not in the usual place.
+    /// Overrides the data directory of the last node.
     pub(crate) last_directory: Option<PathBuf>,
 }
 
@@ -117,7 +122,8 @@ impl Cluster {
             cluster.spawn(number);
         }
         cluster.await_all_ready(START_MAX);
-        // A node is ready before it votes, and until then the cluster cannot lose its leader.
+        // A node is ready before it becomes a voter. Until all are voters, the cluster may not
+        // survive the loss of its leader.
         for node in &cluster.nodes {
             eventually("every node knows that all vote", START_MAX, || {
                 let listed = node.ask("/nodes?ver=2");
@@ -226,6 +232,7 @@ impl Cluster {
         }
     }
 
+    /// A temporary directory that is removed with the cluster.
     pub(crate) fn scratch(&self) -> &std::path::Path {
         self.home.path()
     }
@@ -258,7 +265,7 @@ impl Cluster {
         power.strike(self.nodes[number - 1].directory(), &mut self.random).sectors
     }
 
-    /// Whether a power cut would leave this file of a node as it is.
+    /// Whether this file of a node is fully synced, so that a power cut would not change it.
     pub(crate) fn is_synced(&self, number: usize, file: &std::path::Path) -> bool {
         self.power[number - 1].is_synced(file)
     }
@@ -288,7 +295,7 @@ impl Cluster {
         }
     }
 
-    /// Role and term of a node, as it sees itself.
+    /// The role and term that a node reports for itself, or `None` if it does not respond.
     pub(crate) fn role(&self, number: usize) -> Option<(String, u64)> {
         let raft = self.node(number).ask("/status?key=store.raft");
         Some((raft["state"].as_str()?.to_owned(), raft["term"].as_u64()?))
@@ -347,7 +354,8 @@ impl Cluster {
         }
     }
 
-    /// Asks node `asked` to transfer leadership to `target`, and waits for the transfer.
+    /// Sends node `contacted` a request to transfer leadership to `target`, and waits for the
+    /// transfer.
     pub(crate) fn transfer(&self, asked: usize, target: usize) {
         let body = json!({ "id": self.node(target).id() }).to_string();
         let reply = self.node(asked).request("POST", "/leader?wait", body.as_bytes());

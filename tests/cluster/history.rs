@@ -1,7 +1,8 @@
-//! Records client requests and their outcomes, and checks the record afterwards.
+//! Records the requests of the test clients (`workload`) with their outcomes, and checks the record
+//! after the test.
 //!
-//! A request counts as failed only if the response guarantees that it had no effect. Any other
-//! error counts as unknown: the request may have taken effect, may do so later, or never.
+//! A request counts as failed only if the response guarantees that it had no effect. After any
+//! other error its outcome is unknown: it may have taken effect, may do so later, or may never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -59,7 +60,8 @@ impl Outcome {
 /// The history of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    /// Operations on registers. Times are nanoseconds of one clock.
+    /// Operations on registers, for the linearizability check. Times are nanoseconds on a shared
+    /// clock.
     pub(crate) operations: Vec<Operation>,
     /// Reads at level weak: the register, the value, and when the read ended.
     pub(crate) weak: Vec<(u64, u64, u64)>,
@@ -113,8 +115,8 @@ impl Record {
         }
     }
 
-    /// Asserts that `found` has no duplicates, every acknowledged id, and otherwise only ids with
-    /// an unknown outcome.
+    /// Asserts that `stored` has no duplicates, contains every acknowledged id, and otherwise
+    /// contains only ids whose outcome is unknown.
     pub(crate) fn assert_inserts(&self, found: &[u64]) {
         let unique: BTreeSet<u64> = found.iter().copied().collect();
         assert_eq!(unique.len(), found.len(), "something was inserted twice");

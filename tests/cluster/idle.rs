@@ -1,4 +1,4 @@
-//! An idle cluster writes nothing to disk, sends little and seldom wakes.
+//! Tests that an idle cluster writes nothing to disk, sends little and rarely wakes up.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use crate::support::writes::Writes;
 /// Observation time, which spans many heartbeats.
 const IDLE: Duration = Duration::from_secs(12);
 
-/// Bytes a second that three idle nodes may send, with all headers.
+/// Bytes per second that three idle nodes may send in total, including all headers.
 const BYTES_MAX: f64 = 3000.0;
 
-/// Wake-ups a second of an idle node, and of an idle leader with its two links.
+/// Wake-ups per second allowed for an idle follower and, below, for an idle leader with two peers.
 const WAKE_UPS_MAX: f64 = 12.0;
 const LEADER_WAKE_UPS_MAX: f64 = 20.0;
 
@@ -52,7 +52,7 @@ fn an_idle_cluster_sends_little_and_seldom_wakes() {
         let (bytes, mut wakes) = (rates(bytes_sent, bytes), rates(wake_ups, wakes));
         wakes.sort_by(f64::total_cmp);
         println!("each second: {bytes:.0?} bytes, {wakes:.1?} wake-ups");
-        // A thread that ends takes its count with it.
+        // A thread that exits removes its count from the sum, so a rate can be negative.
         let is_calm = wakes[0] > 0.0 && wakes[1] <= WAKE_UPS_MAX && wakes[2] <= LEADER_WAKE_UPS_MAX;
         (is_calm && bytes.iter().sum::<f64>() <= BYTES_MAX).then_some(())
     });

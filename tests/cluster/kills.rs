@@ -1,4 +1,5 @@
-//! Kills one node, a minority or all nodes at random times, and pauses nodes.
+//! Tests a cluster under load while one node, a minority or all nodes are killed at random times,
+//! or paused.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,9 @@ use crate::support::{Random, environment_number};
 /// Number of leader kills used to measure failover time.
 const FAILOVERS: u64 = 5;
 
-/// The quickest fail-over takes less: a node that was not told that its leader's process is gone
-/// waits for the election timeout of 5 s. On a busy machine not all are quick.
+/// Upper bound for the fastest failover. A node that did not notice that its leader's process died
+/// would wait for the election timeout of 5 s. Only the fastest is checked, because some are slow
+/// on a busy machine.
 const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
 
 #[test]

@@ -1,4 +1,4 @@
-//! Rows so large that the log is read in several batches, and repeated restores of one file.
+//! Tests rows so large that the log is read in several batches, and repeated restores of one file.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

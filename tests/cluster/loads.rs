@@ -1,4 +1,5 @@
-//! Backups, loads and long statements in a busy cluster while nodes fail.
+//! Tests backups, loads (uploads of a SQLite file or of SQL text) and long statements in a busy
+//! cluster while nodes fail.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! A member whose log is damaged, shortened or old heals from its peers.
+//! Tests that a member whose Raft log is damaged, truncated or outdated recovers from its peers,
+//! and meanwhile helps to elect no leader that is missing acknowledged writes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,7 +13,7 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::faults::Fault;
 use crate::support::{corrupt, eventually};
 
-/// Rows that fill several blocks of the log.
+/// Enough rows to fill several blocks of the log.
 const ROWS: usize = 30;
 
 const IN_DOUBT: &str = "may have lost entries or a vote";
@@ -30,7 +31,7 @@ fn cluster() -> Option<Cluster> {
 
 fn write(cluster: &Cluster, sql: &str) {
     eventually("a write succeeds", CONVERGE_MAX, || {
-        // A large write can take longer than the time limit of `try_write`, however often it runs.
+        // Do not use `try_write`, because a large write can exceed its timeout on every attempt.
         let (leader, body) = (cluster.node(cluster.current_leader()?), json!([sql]).to_string());
         let reply = leader.try_request("POST", "/db/execute", body.as_bytes()).ok()?;
         reply.is_success().then_some(())
@@ -120,8 +121,8 @@ fn a_follower_that_is_put_back_from_an_image_catches_up() {
 
 const TWO_COPIES: &str = "two copies";
 
-/// Stops all nodes after writes that one of them has missed. Returns the leader, the follower that
-/// has them too, and that one.
+/// Stops all nodes after writes that one follower has missed. Returns the leader, the follower that
+/// has the writes, and the follower that missed them.
 fn stop_with_two_copies(cluster: &mut Cluster) -> [usize; 3] {
     let leader = cluster.leader();
     let [victim, lagging] = cluster.others(leader)[..] else { panic!("there are three nodes") };
@@ -225,7 +226,8 @@ fn a_member_keeps_the_writes_that_the_others_have_lost_without_a_trace() {
     }
 }
 
-/// Lets a cluster lose writes that one member has. Its alarm must advise `command`, which is run.
+/// Makes a cluster lose writes that one member still has. Asserts that this member's alarm
+/// recommends `command`, and that running it recovers the writes.
 pub(crate) fn bring_lost_writes_back(is_compacted: bool, command: &str) {
     let Some(mut cluster) = cluster() else { return };
     let [keeper, victim, lagging] = stop_with_two_copies(&mut cluster);
@@ -233,7 +235,7 @@ pub(crate) fn bring_lost_writes_back(is_compacted: bool, command: &str) {
     fs::remove_file(segment(&cluster, victim).with_file_name("watermark")).unwrap();
     cluster.spawn(victim);
     cluster.spawn(lagging);
-    // The lost rows must find their keys free.
+    // Write to another table, so that the keys of the lost rows stay free.
     write(&cluster, "CREATE TABLE IF NOT EXISTS later (v)");
     if is_compacted {
         (0..ROWS).for_each(|_| write(&cluster, "INSERT INTO later VALUES(1)"));

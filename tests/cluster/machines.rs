@@ -1,4 +1,4 @@
-//! Machine faults other than crashes: full, stalled and failing disks, and clock changes.
+//! Tests machine faults other than crashes: full, stalled and failing disks, and clock changes.
 
 use std::time::{Duration, Instant};
 
@@ -184,7 +184,7 @@ fn the_leaders_disk_breaks() {
     scenario.end();
 }
 
-/// One wrong clock does not set the time in SQL back, even when the leader changes.
+/// One wrong clock must not make the time in SQL go backwards, even when the leader changes.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn clocks_are_set_and_nobody_minds() {
@@ -196,7 +196,8 @@ fn clocks_are_set_and_nobody_minds() {
         .node(leader)
         .execute(&["CREATE TABLE moment (id INTEGER PRIMARY KEY, at TEXT)"]);
     let insert = "INSERT INTO moment(at) VALUES(strftime('%Y-%m-%d %H:%M:%f', 'now'))";
-    // A leader that notices its wrong clock hands over, and refuses writes while it does.
+    // Retry, because a leader that notices its wrong clock transfers the leadership, and refuses
+    // writes meanwhile.
     let write = |number, what| {
         eventually(what, Duration::from_secs(90), || {
             scenario.cluster.try_write(number, insert).then_some(())
@@ -209,7 +210,7 @@ fn clocks_are_set_and_nobody_minds() {
         scenario.pass(500 + random.below(1_000));
         scenario.await_writes(20);
     }
-    // Hand leadership to a node whose clock was never changed.
+    // Transfer the leadership to a node whose clock was never changed.
     let leader = scenario.cluster.leader_instead_of(leader);
     write(leader, "a write after all");
     let sql = "SELECT count(*) FROM moment a JOIN moment b ON a.id < b.id AND a.at > b.at";
@@ -229,7 +230,7 @@ fn year(cluster: &Cluster, number: usize) -> i64 {
     reply.json()["results"][0]["values"][0][0].as_i64().expect("a year")
 }
 
-/// The first node last compared its clock while it was alone.
+/// The first node last checked its clock while it was still the only member.
 #[test]
 fn a_clock_that_jumps_just_after_others_joined_is_not_believed() {
     let Some(cluster) = Cluster::start(with_faults()) else { return };
@@ -241,7 +242,7 @@ fn a_clock_that_jumps_just_after_others_joined_is_not_believed() {
     assert!(after <= before + 1, "{before} became {after}");
 }
 
-/// A board without a clock battery learns the time after it has started.
+/// A host without a clock battery learns the correct time only after it has started.
 #[test]
 fn the_only_voter_accepts_its_new_time_while_its_replica_is_down() {
     let Some(mut cluster) = Cluster::start(Plan { nodes: 1, ..with_faults() }) else { return };
@@ -259,7 +260,7 @@ fn the_only_voter_accepts_its_new_time_while_its_replica_is_down() {
     });
 }
 
-/// If that node led, its rows would be dated ten years ahead.
+/// If the node with the wrong clock were the leader, its rows would be dated ten years ahead.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {

@@ -1,4 +1,5 @@
-//! Membership: joins, removals, address changes, lost disks, long absences, leadership transfers.
+//! Tests membership changes: joins, removals, address changes, lost disks, long absences and
+//! leadership transfers.
 
 use std::fs;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::support::eventually;
 /// Timeout for a membership change to reach all nodes.
 const KNOWN_MAX: Duration = Duration::from_secs(90);
 
-/// Members as a node lists them: id, address, whether it votes.
+/// The members as node `contacted` lists them, sorted: id, address and whether the member votes.
 fn members(cluster: &Cluster, asked: usize) -> Vec<(String, String, bool)> {
     let nodes = cluster.node(asked).ask("/nodes?nonvoters&ver=2&timeout=2s")["nodes"].clone();
     let text = |node: &Value, key: &str| node[key].as_str().unwrap_or("").to_owned();
@@ -40,7 +41,7 @@ fn members_come_and_go_under_load() {
     let Some(mut scenario) = Scenario::begin("members", Plan::steady()) else { return };
     let leader = scenario.cluster.leader();
     let followers = scenario.cluster.others(leader);
-    // One joins through a follower, one through the leader.
+    // One node joins through a follower, and one through the leader.
     let fourth = scenario.add(followers[0], &[]);
     let fifth = scenario.add(leader, &[]);
     eventually("all five vote", KNOWN_MAX, || {
@@ -49,7 +50,7 @@ fn members_come_and_go_under_load() {
     });
     assert_eq!(ids(&scenario.cluster, fourth), ["n1", "n2", "n3", "n4", "n5"], "to the newest");
     scenario.await_writes(50);
-    // A follower is removed through a follower, then the leader.
+    // Remove a follower through another follower, and then remove the leader.
     remove(&scenario.cluster, followers[1], &scenario.cluster.node(followers[0]).id());
     scenario.cluster.node_mut(followers[0]).retire();
     scenario.await_writes(50);
@@ -309,7 +310,8 @@ fn all_nodes_move_at_once() {
     scenario.end();
 }
 
-/// One node finds a recovery file while the other two are alive. The history must not fork.
+/// One node finds a `peers.json` that makes it the only member, while the other two are alive. The
+/// log must not fork.
 #[test]
 fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
     let plan = Plan { network: NetworkKind::Nothing, ..Plan::default() };

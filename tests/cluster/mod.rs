@@ -1,8 +1,9 @@
 //! Tests clusters of real `quorlited` processes under machine and network faults.
 //!
-//! `workload` runs the clients, and `history` and `checker` check their records. `harness`, `node`,
-//! `links` and `namespaces` provide the cluster. The other files hold scenarios. Each
-//! starts a healthy cluster, injects faults and calls `Scenario::end`, which compares the
+//! `harness` and `node` run the cluster, and `links` and `namespaces` inject network faults.
+//! `workload` runs the clients, `history` records their requests, and `checker` checks those
+//! records for linearizability. The other files hold the tests. A test under load starts a healthy
+//! cluster with `Scenario::begin`, injects faults and calls `Scenario::end`, which compares the
 //! nodes with each other and with the clients' records.
 
 pub(crate) mod harness;

@@ -1,4 +1,8 @@
-//! In random histories of a cluster, each past moment equals plain SQLite's state or is refused.
+//! Tests time travel under faults. A cluster gets random writes, kills, loads and damage. A read of
+//! an earlier point in time must then match plain SQLite's state after the same entry, or be
+//! refused where the undo log no longer reaches it.
+//!
+//! `MOMENT_SEEDS` sets the number of runs of the long test.
 
 use std::fs;
 
@@ -12,7 +16,7 @@ use crate::support::{Random, database, environment_number, eventually};
 
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, n, text)";
 
-/// All rows and definitions, as one text.
+/// Returns all rows and schema names as one string, for comparison.
 const STATE: &str = "SELECT json_array(
     (SELECT group_concat(json_array(id, n, text) ORDER BY id) FROM t),
     (SELECT group_concat(n ORDER BY n) FROM t WHERE n > 0),
@@ -22,28 +26,29 @@ const STATE: &str = "SELECT json_array(
 enum Incident {
     KillLeader,
     KillAll,
-    /// A member without data joins, and then leads.
+    /// A member without data joins, and then becomes the leader.
     NewLeader,
     Load,
     PageSize,
-    /// Each node loses, or has damage in, one file of its past.
+    /// On each node, one file of the undo log is damaged or deleted.
     Damage,
 }
 
+/// Sends the same writes to a cluster and to plain SQLite, and compares their historical states.
 struct Judge {
     cluster: Cluster,
     plain: Connection,
     random: Random,
     /// Each acknowledged entry, with plain SQLite's state after it.
     moments: Vec<(u64, String)>,
-    /// The moments before this position may be refused.
+    /// The index in `moments` from which reads must succeed. Earlier ones may be refused.
     first_promised: usize,
     exact: u64,
     refused: u64,
 }
 
 impl Judge {
-    /// Repeats a request, on any node, until its reply counts.
+    /// Repeats a request on random nodes until `is_final` accepts the response.
     fn ask(
         &mut self,
         method: &str,
@@ -62,7 +67,7 @@ impl Judge {
         })
     }
 
-    /// The SQL must have the same result if it runs twice.
+    /// Writes to both databases. `sql` must be idempotent, because the request may be retried.
     fn write(&mut self, sql: &str) {
         let body = json!([sql]).to_string();
         let reply = self.ask("POST", "/db/execute?raft_index", body.as_bytes(), Reply::is_success);
@@ -142,7 +147,8 @@ impl Judge {
         fs::write(file, bytes).unwrap();
     }
 
-    /// Every third moment is read as a backup, which plain SQLite then opens.
+    /// Checks one point in time. Every third one is read as a backup, which plain SQLite then
+    /// opens.
     fn check(&mut self, place: usize) {
         let (entry, expected) = self.moments[place].clone();
         let counts: fn(&Reply) -> bool = if place < self.first_promised {
@@ -179,7 +185,7 @@ fn state(connection: &Connection) -> String {
 }
 
 fn judge(seed: u64, incidents: &[Incident]) {
-    // With a short log, a member that was away gets a snapshot, which has no past.
+    // With a short Raft log, a member that was down gets a snapshot, which carries no undo log.
     let flags = vec!["-raft-snap", "8"];
     let plan = Plan { network: NetworkKind::Nothing, flags, ..Plan::default() };
     let mut judge = Judge {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::skipping::skip;
 
-/// Networks made by this process so far.
+/// The number of networks that this process has created.
 static MADE: AtomicU32 = AtomicU32::new(0);
 
 /// The network of one cluster, removed on drop.
@@ -69,7 +69,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Leaves the nodes among themselves, so that they may use any addresses.
+    /// Disconnects the bridge from the host, so that the nodes may use any addresses.
     pub(crate) fn disconnect_host(&self) {
         run("ip", &["link", "del", &format!("{}h", self.name)]).expect("the link is ours");
     }
@@ -119,7 +119,8 @@ impl Namespaces {
         }
     }
 
-    /// Limits what each node sends, behind a queue of five seconds. Cubic fills such a queue.
+    /// Limits each node's sending rate, with a queue of five seconds. Selects the congestion
+    /// control CUBIC, because it fills such a queue.
     pub(crate) fn limit_rate(&self, rate: &str) {
         let script = format!(
             "ip route replace 198.18.{}.0/24 dev eth0 congctl cubic

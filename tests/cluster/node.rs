@@ -1,6 +1,8 @@
-//! Controls one `quorlited` process of a test cluster.
+//! Controls one `quorlited` process of a test cluster: starts, kills and pauses it, and sends it
+//! HTTP requests.
 //!
-//! Its log is printed when the test fails. Signals go only to processes started here.
+//! The end of the node's log is printed when the test fails. Signals go only to processes started
+//! here.
 
 use std::fs::{self, OpenOptions};
 use std::net::SocketAddr;
@@ -93,7 +95,8 @@ impl Node {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// A line may reach the log after the change that it reports has become visible.
+    /// Waits until the log contains `text`. A line may reach the log after the change that it
+    /// reports has become visible.
     pub(crate) fn await_line(&self, words: &str) {
         eventually(words, ANSWER_MAX, || self.said().contains(words).then_some(()));
     }
@@ -133,7 +136,7 @@ impl Node {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Whether it was started and neither stopped nor paused.
+    /// Whether the node was started and has been neither stopped nor paused.
     pub(crate) fn is_running(&self) -> bool {
         self.process.is_some() && !self.is_paused
     }
@@ -164,7 +167,8 @@ impl Node {
         let pid = self.pid().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         let pid = pid.expect("it runs");
         kill_process(pid, signal).expect("a child can be signalled");
-        // Its threads may run for a moment after the signal was sent.
+        // The process's threads may keep running briefly after the signal is sent, so wait for the
+        // stop.
         if signal == Signal::STOP {
             let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             waitid(WaitId::Pid(pid), until).expect("a child can be waited for");
@@ -242,7 +246,7 @@ impl Node {
         self.try_request("GET", target, b"").map_or(Value::Null, |reply| reply.json())
     }
 
-    /// Like [`Self::ask`], for an answer that takes the node long to compute.
+    /// Like [`Self::get_json`], with a longer timeout for responses that take long to compute.
     pub(crate) fn ask_patiently(&self, target: &str) -> Value {
         self.request_within(ANSWER_MAX, "GET", target, b"")
             .map_or(Value::Null, |reply| reply.json())

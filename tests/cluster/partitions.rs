@@ -1,6 +1,7 @@
-//! Network partitions, loss, delays and reordering.
+//! Tests a cluster under network partitions, packet loss, delays and reordering.
 //!
-//! Proxies hold bytes back and deliver them later, as TCP does. Namespaces really drop packets.
+//! Some tests run on two kinds of network: proxies (`links`) hold bytes back and deliver them
+//! later, as TCP does, while `namespaces` really drop packets.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The routes that read an earlier state, on nodes without an archive.
+//! Tests time travel: the routes that read a historical state from the undo log, on nodes without
+//! an archive. The parameters `before` (an entry) and `at` (a time) select the point in time.
 
 use std::io::Read as _;
 
@@ -10,13 +11,14 @@ use crate::support::{database, eventually};
 
 const MOMENT: &str = "X-QUORLITE-MOMENT";
 
+/// Executes `sql` and returns the index of its entry.
 fn write(node: &Server, sql: &str) -> u64 {
     let reply = node.post("/db/execute?raft_index&fail", &json!([sql]));
     assert_eq!(reply.status(), 200, "{}", reply.text());
     reply.json()["raft_index"].as_u64().unwrap()
 }
 
-/// A node with three rows. The sole voter stays the leader.
+/// Starts a node with three rows. As the sole voter it stays the leader.
 fn filled() -> Server {
     let node = Options::default().flags(&["-node-id", "first"]).start();
     write(&node, "CREATE TABLE t (id INTEGER PRIMARY KEY, v)");

@@ -1,4 +1,5 @@
-//! A leader that goes on purpose fails no request at another node, and none is applied twice.
+//! Tests planned leader changes: a stepdown, a clean stop or a removal. No request sent to another
+//! node may fail, and none may be applied twice.
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use crate::support::hrana::Stream;
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const INSERT: &str = "INSERT INTO t VALUES(1)";
 
-/// Sends one request of a kind. Returns the rows that it has added.
+/// Sends one request of this kind (a route, or `transaction`). Returns the number of rows added.
 fn send(address: SocketAddr, kind: &str) -> u64 {
     let (body, rows) = match kind {
         "transaction" => {
@@ -35,7 +36,8 @@ fn send(address: SocketAddr, kind: &str) -> u64 {
     rows
 }
 
-/// Runs `change` while node 1 gets requests of all kinds. Returns the rows that they have added.
+/// Runs `change` while node 1 receives requests of all kinds. Returns the number of rows they
+/// added.
 fn under_load(cluster: &mut Cluster, change: fn(&mut Cluster)) -> u64 {
     let (address, rows) = (cluster.node(1).http, &AtomicU64::new(0));
     let kinds = [
@@ -69,7 +71,7 @@ fn under_load(cluster: &mut Cluster, change: fn(&mut Cluster)) -> u64 {
 #[test]
 fn a_step_down_a_stop_and_a_removal_fail_no_request() {
     let mut plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
-    // Only a queue that has not written lately looks for a leader.
+    // The write queue looks for a leader only if it has not written recently, so flush it rarely.
     plan.flags.extend(["-write-queue-timeout=5s", "-write-queue-batch-size=1000"]);
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t(a)"]);
@@ -88,7 +90,7 @@ fn a_step_down_a_stop_and_a_removal_fail_no_request() {
     assert_eq!(Stream::to(cluster.node(1).http).all(&["SELECT count(*) FROM t"]), json!([[rows]]));
 }
 
-/// Returns a cluster whose transactions have no limit that a test could reach, and its leader.
+/// Returns a cluster whose transaction timeouts are too long for a test to reach, and its leader.
 fn patient_cluster() -> Option<(Cluster, usize)> {
     let mut plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
     plan.flags.extend(["-tx-blocking-idle-timeout=1h", "-tx-blocking-timeout=1h"]);
@@ -115,7 +117,8 @@ fn a_follower_that_stops_ends_its_transactions_and_no_others() {
     assert_eq!(Stream::to(moved.address).all(&["SELECT * FROM t"]), json!([[2]]));
 }
 
-/// Begins a load, and waits until the leader asks for its body. The result completes it.
+/// Begins a load, and waits until the leader requests its body. The returned closure completes the
+/// load.
 fn begin_load(address: SocketAddr) -> impl FnOnce() {
     let (mut client, body) = (Client::connect(address).unwrap(), format!("{INSERT};"));
     let headers = [("Expect", "100-continue"), ("Content-Length", &body.len().to_string())];
@@ -137,7 +140,8 @@ fn writes_go_on_while_a_hand_over_waits_for_a_late_upload() {
     let end_early_load = begin_load(node.http);
     thread::scope(|scope| {
         scope.spawn(|| cluster.transfer(leader, next));
-        // Any order must pass. The pauses make it likely that the write meets a closed gate.
+        // The test must pass in any order. The sleeps make it likely that the write arrives while
+        // the transfer is holding back new requests.
         thread::sleep(Duration::from_millis(300));
         let end_late_load = begin_load(node.http);
         end_early_load();
@@ -157,7 +161,7 @@ fn a_hand_over_does_not_wait_for_an_idle_mirror() {
     let numbers = first[..24].as_chunks().0.iter().map(|it| u64::from_le_bytes(*it).to_string());
     let position = numbers.collect::<Vec<_>>().join("-");
     let mut mirror = Client::connect(node.http).unwrap();
-    // The wait ends just before a leader would give up on the request.
+    // The watch times out just before a leader would stop waiting for the request.
     mirror.send("GET", "/db/mirror?watch=19s", &[("If-Match", &position)], None).unwrap();
     eventually("the mirror waits", WAIT_MAX, || {
         (node.ask("/status")["http"]["watch"]["waiting"] == 1).then_some(())

@@ -1,7 +1,9 @@
-//! Boxes of `init` and `join` on a LAN that comes late, and with other addresses.
+//! Tests that hosts set up with `quorlited init` and `join` find each other again after a power
+//! cut, even if the LAN comes up late and assigns different addresses.
 //!
-//! Each box has a network for devices, and a bridge with the same address as on all others.
-//! `POWER_CUTS` is the number of rounds, and `CLUSTER_SEED` chooses them.
+//! Each host is a network namespace. Besides the LAN it has two interfaces that must not confuse
+//! it: a private network for devices, and a Docker-style bridge that has the same address on every
+//! host. `POWER_CUTS` sets the number of rounds, and `CLUSTER_SEED` seeds them.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -16,12 +18,13 @@ use crate::support::{Random, environment_number, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// Each attempt starts three programs, which take the processor from the nodes.
+/// The pause between attempts. Each attempt starts three programs, which take CPU time from the
+/// nodes.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 const BOXES: [usize; 3] = [1, 2, 3];
 
-/// What the router gives to a box.
+/// The address that the router assigns to a host.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     subnet: u64,
@@ -36,6 +39,7 @@ impl Lease {
     }
 }
 
+/// One event of a host's boot: the node starts, or an interface gets its address.
 #[derive(Clone, Copy, Debug)]
 enum BootStep {
     Node,
@@ -137,7 +141,7 @@ impl Site {
         self.nodes.drain(..).for_each(|mut node| drop(node.wait()));
     }
 
-    /// Waits until the box takes a write, and checks that no earlier one is lost.
+    /// Waits until the host accepts a write, and checks that no earlier write is lost.
     fn write(&mut self, number: usize) {
         self.rows += 1;
         self.repeat(number, &format!("$CLIENT execute 'REPLACE INTO t VALUES ({})'", self.rows));
@@ -145,7 +149,8 @@ impl Site {
         assert!(count.contains(&format!("n{}.", self.rows)), "{count}");
     }
 
-    /// Waits until the box lists three voters at `hosts`, and curl can follow its redirect.
+    /// Waits until the host lists three voters at `hosts`, and curl can follow its redirect to the
+    /// leader.
     fn await_addresses(&self, number: usize, hosts: &[String]) {
         eventually(&format!("box {number} lists {hosts:?}"), PATIENCE, || {
             let nodes = self.curl(number, "https://localhost:4001/nodes")?;
@@ -193,7 +198,7 @@ fn all_boxes_come_back_by_themselves() {
     let mut random = Random(environment_number("CLUSTER_SEED", 1));
     let (mut subnet, mut hosts) = (1, [1, 2, 3, 4]);
     let cuts = environment_number("POWER_CUTS", 2);
-    // In the last round, only the router is replaced.
+    // The last round has no power cut. It only replaces the router, which changes the subnet.
     for round in 0..=cuts {
         let is_cut = round < cuts;
         subnet = (subnet - 1 + if is_cut { random.below(2) } else { 1 }) % 200 + 1;
@@ -253,14 +258,14 @@ fn a_box_without_a_network_serves_localhost_and_names_the_cause() {
     site.run(1, "ip addr flush scope global");
     site.set_up(1);
     site.write(1);
-    // The second box shares only IPv6 with the first, which advertises IPv4.
+    // The second host shares only IPv6 with the first, which advertises IPv4.
     for (number, is_v6) in [(1, false), (1, true), (2, true)] {
         site.connect(number, is_v6);
     }
     site.repeat(1, "$SERVER init $DIR > token");
     site.set_up(2);
     site.repeat(1, "test $($CLIENT nodes | grep -cE ' (voter|leader) ') = 2");
-    // A later write shows that the new voter is on the disk.
+    // A later write ensures that the new membership has reached the disk.
     site.write(1);
     site.switch_off();
     site.run(1, "ip addr flush scope global");

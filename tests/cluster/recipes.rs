@@ -1,4 +1,5 @@
-//! Keys, locks, mirrors and sockets on three nodes, while leaders are killed and cut off.
+//! Tests client features on three nodes while leaders are killed and isolated: idempotency keys
+//! (`--once`), mirrors, `import --follow` and locks. Also tests a Unix socket's user on a follower.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +12,8 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::links::Rule;
 use crate::support::{Random, environment_number, eventually};
 
-/// Returns a maker of clients that begin with a given node, and know the others.
+/// Returns a function that builds a client command, which tries the given node first and knows the
+/// others.
 fn clients(cluster: &Cluster) -> impl Fn(usize, &[&str]) -> Call + Sync + use<> {
     let all: Vec<_> = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
     let home = cluster.scratch().to_owned();
@@ -105,7 +107,7 @@ fn piped_lines_are_stored_once_and_in_order() {
     );
 }
 
-/// The ways to rotate the file `m`, once the older ones have moved up.
+/// Shell scripts that rotate the file `m`, after the older rotations have been renumbered.
 const ROTATIONS: [&str; 3] =
     ["mv m m.1; echo n,note >m", "cp m m.1; : >m", "mv m m.1; : >m; gzip m.1"];
 
@@ -147,7 +149,7 @@ fn a_followed_file_is_stored_once_through_kills_and_rotations() {
     };
     for round in 0..2 * kills {
         let leader = cluster.leader();
-        // The kill then comes while the other lines are being stored.
+        // Wait only for the first line, so that the kill comes while the others are being stored.
         await_line(write(&mut random));
         if round % 2 == 0 {
             importer = None;

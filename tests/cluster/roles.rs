@@ -1,4 +1,4 @@
-//! Who votes and who leads: `promote`, `demote` and `-raft-priority`.
+//! Tests which nodes vote and which one leads: `promote`, `demote` and `-raft-priority`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -116,7 +116,7 @@ fn a_hand_over_waits_for_a_transaction_and_fails_no_write() {
     assert_eq!(cluster.node(3).ask("/status?key=store.quorlite.priority"), 1);
     let table = quorlite(&cluster, 3, &["nodes"]).expect();
     assert!(table.lines().any(|line| line.starts_with("n2") && line.ends_with(" 7")), "{table}");
-    // The hand-over is due after two election timeouts.
+    // The leadership transfer is due after two election timeouts.
     thread::sleep(Duration::from_secs(12));
     assert_eq!(stream.all(&["SELECT count(*) FROM t"]), json!([[0]]));
     let (is_over, began) = (AtomicBool::new(false), Instant::now());
@@ -154,7 +154,7 @@ fn a_preferred_voter_leads_only_once_it_reaches_all() {
     cluster.links().set(preferred, third, Rule { is_refused: true, ..Rule::default() });
     restart(&mut cluster, preferred, &["-raft-priority", "2"]);
     let term = cluster.term();
-    // The hand-over would be due after ten election timeouts.
+    // The leadership transfer would be due after ten election timeouts.
     thread::sleep(Duration::from_secs(13));
     let log = cluster.node(leader).said();
     assert!(!log.contains("is asked to lead") || cluster.term() > term + 1, "{log}");

@@ -1,5 +1,6 @@
-//! The frame of every scenario: start a healthy cluster under load, and finally check that the
-//! nodes agree with each other and with the clients.
+//! The common frame of the fault tests. `Scenario::begin` starts a healthy cluster under the load
+//! of `workload`, the test injects faults, and `Scenario::end` checks that the nodes agree with
+//! each other and with what the clients recorded.
 
 use std::time::{Duration, Instant};
 
@@ -101,7 +102,7 @@ impl Scenario {
         (self.cluster, written)
     }
 
-    /// Starts a new node that joins through node `asked`, and returns its number.
+    /// Starts a new node that joins through node `contacted`, and returns its number.
     pub(crate) fn add(&mut self, asked: usize, flags: &[&str]) -> usize {
         let number = self.cluster.add_node();
         let address = self.cluster.node(asked).advertised;

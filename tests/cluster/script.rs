@@ -1,4 +1,4 @@
-//! `scripts/cluster`, as a user runs it.
+//! Tests `scripts/cluster`, which starts a local cluster, as a user would run it.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
@@ -14,7 +14,8 @@ use crate::support::server::free_port;
 
 fn run(arguments: &[&str]) -> Child {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster");
-    // Tests that run in the background would pass an ignored SIGINT on to the script.
+    // Reset SIGINT, because tests that run in the background ignore it and the script would inherit
+    // that.
     let mut command = Command::new("env");
     command
         .arg("--default-signal=INT")
@@ -25,7 +26,7 @@ fn run(arguments: &[&str]) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the script can be run")
 }
 
-/// Makes a folder for the script with reserved ports, because random ports can collide.
+/// Creates a directory for the script with reserved ports, because random ports can collide.
 fn home_with_ports() -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     for number in 1..=3 {
@@ -45,7 +46,7 @@ fn stop(mut child: Child, signal: Signal) -> Option<i32> {
     status.code()
 }
 
-/// Processes whose command line names this folder.
+/// Counts the processes whose command line contains this directory.
 fn processes_in(folder: &str) -> usize {
     let entries = std::fs::read_dir("/proc").expect("the kernel lists processes").flatten();
     let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());

@@ -1,4 +1,4 @@
-//! Sessions across changes of the leader.
+//! Tests sessions (a client's connection state and open transaction) across leader changes.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn start() -> Option<(Cluster, usize, Stream)> {
     Some((cluster, leader, stream))
 }
 
-/// Repeats a statement while no leader takes it.
+/// Retries a statement while it fails because there is no leader.
 fn patiently(stream: &mut Stream, sql: &str) -> Result<Value, String> {
     eventually(sql, WAIT_MAX, || {
         Some(stream.run(sql)).filter(|it| *it != Err("503 UNAVAILABLE".into()))
@@ -106,7 +106,7 @@ fn a_node_without_a_leader_keeps_the_transaction_lost() {
         cluster.kill9(number);
     }
     assert_eq!(stream.fail("INSERT INTO t VALUES(2)"), "TRANSACTION_LOST");
-    // Until the node has given its leader up, it cannot tell whether a COMMIT got there.
+    // Until the node has given up on its leader, it cannot tell whether a COMMIT reached it.
     let is_lost = |code: &String| code != "500 OUTCOME_UNKNOWN";
     let code = eventually("it knows", WAIT_MAX, || Some(stream.fail("COMMIT")).filter(is_lost));
     assert_eq!(code, "TRANSACTION_LOST");

@@ -1,4 +1,6 @@
-//! `quorlited init` and `join` on loopback: bad tokens, impostors, data, kills and clocks.
+//! Tests `quorlited init` and `quorlited join` on loopback, with invalid tokens, impostors,
+//! existing data, kills and wrong clocks. `init` sets up the first host and prints a token, with
+//! which other hosts `join`. The submodules share the helpers in this file.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -29,7 +31,7 @@ mod users;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// One box: a data directory, its ports, and its node if it runs.
+/// One host: a data directory, its ports, and its process if that is running.
 struct SetupNode {
     scratch: tempfile::TempDir,
     http: String,
@@ -95,7 +97,7 @@ impl SetupNode {
         done(ran(&mut self.set_up("init", &[])))
     }
 
-    /// Expects a refusal that names `why`, shows no part of the token, and sets nothing up.
+    /// Asserts that `join` fails with `reason`, shows no part of the token, and sets nothing up.
     fn refuses(&self, token: &str, why: &str) {
         let before = self.read("setup/ca.pem");
         let (code, out, err) = ran(&mut self.set_up("join", &[token]));
@@ -167,6 +169,7 @@ impl Drop for SetupNode {
     }
 }
 
+/// Sets up and starts the first node of a cluster. Returns the node and its join token.
 fn founded() -> (SetupNode, String) {
     let mut first = SetupNode::new();
     let token = first.init();
@@ -376,7 +379,7 @@ fn boxes_in_1970_and_today_join_each_other() {
     third.await_voters(3);
 }
 
-/// Runs `command` until its `nth` rename. Returns whether it has ended before that.
+/// Runs `command` and kills it at its `nth` rename. Returns whether it succeeded before that.
 fn survives(command: &Command, nth: usize) -> bool {
     outlives(command, "?rename,?renameat,?renameat2", nth)
 }

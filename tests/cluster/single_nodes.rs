@@ -1,4 +1,5 @@
-//! Nodes that began alone, lost their disks or were copied end up in one cluster with all data.
+//! Tests that nodes which started alone, lost their disks or were restored from disk images end up
+//! in one cluster with all the data.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,7 +18,7 @@ fn plan(nodes: usize) -> Plan {
     Plan { nodes, network: NetworkKind::Nothing, ..Plan::default() }
 }
 
-/// Starts nodes without flags, so that each is a cluster of its own.
+/// Starts nodes without `-join`, so that each forms a single-node cluster.
 fn lone_nodes(count: usize) -> Cluster {
     let mut cluster = Cluster::prepare(plan(count)).expect("it needs nothing");
     for _ in 0..count {
@@ -40,6 +41,7 @@ fn await_row(cluster: &mut Cluster, numbers: &[usize]) {
     }
 }
 
+/// Restarts a node with all nodes in `-join`, and with `-bootstrap-expect 3`.
 fn restart_with_list(cluster: &mut Cluster, number: usize) {
     let all = cluster.nodes.iter().map(|node| node.advertised).collect();
     let node = cluster.node_mut(number);
@@ -152,7 +154,7 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
     assert!(Command::new("cp").arg("-a").args([&directory, &old]).status().unwrap().success());
     cluster.spawn(original);
     cluster.await_all_ready(WAIT_MAX);
-    // The write is acknowledged only when the original has confirmed it.
+    // With the third node down, the write is acknowledged only once the original has it.
     cluster.kill9(third);
     cluster.node(leader).execute(&WRITE);
     cluster.spawn(third);
@@ -175,7 +177,7 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
     await_row(&mut cluster, &[original]);
 }
 
-/// Writes a file for `-auto-restore`, whose copy has the table and no row.
+/// Writes an `-auto-restore` file whose backup has the table but no row. Returns its path.
 fn restore_file(cluster: &Cluster) -> String {
     let folder = cluster.scratch();
     let copy = rusqlite::Connection::open(folder.join("copy.db")).expect("it opens");
@@ -197,7 +199,7 @@ fn a_founder_that_has_restored_a_backup_gives_way_to_its_cluster() {
     cluster.node_mut(1).launch_options.flags.extend(["-auto-restore".to_owned(), file]);
     cluster.spawn(1);
     cluster.node(1).await_line("the database was restored");
-    // It must know after a restart too that its data is only a backup.
+    // Even after a restart, the node must remember that its data is only a restored backup.
     assert!(cluster.node_mut(1).terminate().success());
     cluster.spawn(1);
     cluster.spawn(2);
@@ -299,8 +301,8 @@ fn two_images_go_on_although_the_returning_node_wins_an_election() {
     return_to_two_images(5);
 }
 
-/// Nodes 1 and 2 go back to images and take writes. Node 3 has seen `restarts` further starts of
-/// the cluster, and must keep the write that they have lost.
+/// Restores nodes 1 and 2 from disk images and writes to them. Node 3 has seen `restarts` more
+/// starts of the cluster, and must save the write that the other two have lost.
 fn return_to_two_images(restarts: usize) {
     let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
     cluster.node(1).execute(&WRITE[..1]);
@@ -322,7 +324,8 @@ fn return_to_two_images(restarts: usize) {
     }
     for (number, image) in (1..).zip(&images) {
         cluster.node_mut(number).set_directory(image);
-        // Node 3 then campaigns first, after each election that it wins.
+        // With priority 0 on the others, node 3 campaigns first, even after each election that it
+        // wins.
         let flags = &mut cluster.node_mut(number).launch_options.flags;
         flags.extend(["-raft-priority", "0"].map(str::to_owned));
         cluster.spawn(number);
@@ -336,7 +339,7 @@ fn return_to_two_images(restarts: usize) {
     assert_eq!(lost_value(&cluster, 3), 2, "node 3 has kept the lost write");
 }
 
-/// Takes an image of node 1, and starts it again.
+/// Takes a disk image of node 1, and restarts the node.
 fn take_image(cluster: &mut Cluster) -> PathBuf {
     let image = cluster.scratch().join("image");
     cluster.node_mut(1).terminate();
@@ -393,7 +396,7 @@ fn an_image_from_before_the_others_joined_does_not_stay_a_second_leader() {
     let mut cluster = lone_nodes(1);
     cluster.node(1).execute(&WRITE[..1]);
     let image = take_image(&mut cluster);
-    // The lost write gets the same term and index as this one.
+    // The write that will be lost gets the same term and index as this write.
     cluster.node(1).execute(&WRITE[1..]);
     (0..2).for_each(|_| join_first(&mut cluster, &[]));
     for node in &cluster.nodes {

@@ -1,4 +1,4 @@
-//! Transfers over slow, unreliable links must complete without starting over.
+//! Tests that snapshots and large entries cross slow, unreliable links without starting over.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ fn begin(flags: &[&'static str], rows: usize) -> Option<(Cluster, usize)> {
 /// Resets all connections from node 1 to node `to`, then reinstates `rule`.
 fn break_connections(cluster: &Cluster, to: usize, rule: Rule) {
     cluster.links().set(1, to, Rule { is_refused: true, ..Rule::default() });
-    // Proxies look at their rules ten times a second.
+    // Wait for the proxies, which check their rules ten times a second.
     std::thread::sleep(Duration::from_millis(200));
     cluster.links().set(1, to, rule);
 }
@@ -67,7 +67,7 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     let Some((mut cluster, newcomer)) = begin(&flags, 6) else { return };
     let slow = Rule { bytes_per_second: 2_000_000, ..Rule::default() };
     cluster.links().set(1, newcomer, slow);
-    // Otherwise the member may get its first entries from the log.
+    // Compact the log, or the new member might get its first entries from the log instead.
     cluster.node(1).request("POST", "/snapshot", b"");
     cluster.spawn(newcomer);
     let (began, mut broke_at) = (Instant::now(), Instant::now());
@@ -129,7 +129,8 @@ fn a_large_entry_arrives_over_a_link_that_breaks() {
     cluster.converge(CONVERGE_MAX);
 }
 
-/// A replica that lacks some entries when its leader stops must not need the whole database.
+/// A replica that is missing some entries when its leader stops must not need a snapshot
+/// afterwards.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_restarted_leader_has_the_log_that_others_lack() {

@@ -1,4 +1,4 @@
-//! Large transfers over a slow link with a long queue cause no election.
+//! Tests that large transfers over a slow link with a long queue (bufferbloat) cause no election.
 
 use serde_json::json;
 

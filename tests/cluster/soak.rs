@@ -1,8 +1,9 @@
-//! Runs three small nodes for long, with one fault a minute: `scripts/soak MINUTES`.
+//! The soak test: runs three nodes with little memory for a long time, with one fault per minute.
+//! Start it with `scripts/soak MINUTES`.
 //!
-//! The workload's clients check linearizability. An archive, backups, reverts, a logger, a mirror,
-//! a watch, a lock and a Python application run beside them. Node 1 is never killed, so whatever it
-//! leaks adds up.
+//! The clients of `workload` check linearizability. An archive, backups, reverts, a logger, a
+//! mirror, a watch, a lock and a Python application run concurrently with them. Node 1 is never
+//! killed, so that any leak in it accumulates.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -20,7 +21,7 @@ use crate::support::{environment_number, eventually};
 
 const BUDGET_KIB: u64 = 64 * 1024;
 
-/// Small enough that the local past reaches its limit and must give way.
+/// Small enough that the undo log reaches its limit and must be trimmed.
 const DISK_MEGABYTES: u32 = 256;
 
 /// The checks after a fault take the rest of the minute.
@@ -29,7 +30,8 @@ const SECONDS_OF_FAULT: u64 = 15;
 
 const LINES_A_SECOND: u64 = 5;
 
-/// Threads and open files vary with the connections. A leak of one in each round exceeds this.
+/// The allowed growth in threads and open files, which vary with the connections. A leak of one per
+/// round exceeds it.
 const GROWTH_MAX: u64 = 16;
 
 const SCHEMA: [&str; 5] = [
@@ -40,7 +42,8 @@ const SCHEMA: [&str; 5] = [
     "INSERT INTO stock SELECT value, value, randomblob(500) FROM generate_series(1, 20000)",
 ];
 
-/// Equals [`Owner::expected`] if each line has counted once and each mistake was reverted.
+/// Equals [`Operator::expected`] if each line was stored exactly once and each mistake was
+/// reverted.
 const SUMMARY: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM readings), \
     (SELECT count(DISTINCT n) FROM readings), (SELECT count(*) FROM sales), \
     (SELECT sold FROM till), (SELECT sum(n = id) FROM stock))";
@@ -66,7 +69,7 @@ fn isolate(scenario: &mut Scenario, node: usize) {
     }
 }
 
-/// A program that must outlast all faults.
+/// A named background program that must survive all faults.
 struct Job(&'static str, Child);
 
 impl Drop for Job {
@@ -76,7 +79,7 @@ impl Drop for Job {
     }
 }
 
-/// The programs beside the cluster, and the number of lines that they were given.
+/// Plays the operator: runs programs that use the cluster, and counts the input lines fed to them.
 struct Owner {
     folder: PathBuf,
     hosts: Vec<String>,
@@ -147,7 +150,8 @@ impl Owner {
         self.must(&["execute", MISTAKE]);
         let output = self.client(&["revert", "--yes", "last"]).output().expect("it can be run");
         if !output.status.success() {
-            // Beside writers without a name, it asks which entry is meant.
+            // With concurrent anonymous writers, `revert last` is ambiguous. Run the command that
+            // it suggests for this statement.
             let said = String::from_utf8_lossy(&output.stderr);
             let advice = said.lines().skip_while(|line| !line.ends_with(MISTAKE)).nth(1);
             let words = advice.expect(&said).split_whitespace().skip(1);
@@ -166,7 +170,7 @@ impl Owner {
         format!("{0} {0} {0} {0} 20000", self.lines)
     }
 
-    /// Asks plain SQLite.
+    /// Runs `SUMMARY` on `file` with plain SQLite.
     fn summary(&self, file: &str) -> rusqlite::Result<String> {
         rusqlite::Connection::open(self.folder.join(file))?.query_row(SUMMARY, [], |row| row.get(0))
     }
@@ -192,7 +196,7 @@ impl Owner {
     }
 }
 
-/// What a node holds after a round.
+/// A node's resource usage after a round.
 #[derive(Clone, Copy, Debug)]
 struct Usage {
     peak_kib: u64,
@@ -222,7 +226,7 @@ impl Usage {
     }
 }
 
-/// Leaves out the files that the node removes meanwhile.
+/// The sizes of all files below `dir`, except those that the node removes meanwhile.
 fn sizes_under(folder: &Path) -> Vec<u64> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let sizes = entries.flat_map(|entry| match entry.metadata() {

@@ -1,4 +1,5 @@
-//! Finds the process that owns the other end of a local TCP connection.
+//! Finds the process that owns the other end of a local TCP connection. The proxies in `links` use
+//! this to tell which node has connected.
 
 use std::fs;
 use std::io;
@@ -12,13 +13,13 @@ const BY_FAMILY: u16 = 20;
 /// `NLM_F_REQUEST` of `linux/netlink.h`.
 const REQUEST: u16 = 1;
 
-/// Bytes of a `nlmsghdr`, which each message begins with.
+/// The size of the `nlmsghdr` with which each message begins.
 const HEADER_BYTES: usize = 16;
 
-/// Where `idiag_inode` is in an `inet_diag_msg`.
+/// The offset of `idiag_inode` in a response: a header followed by an `inet_diag_msg`.
 const INODE_AT: usize = HEADER_BYTES + 68;
 
-/// Returns the process whose socket has local address `here` and remote address `there`.
+/// Returns the process whose socket has the addresses `local` and `remote`.
 pub(crate) fn owner(
     mut processes: impl Iterator<Item = u32>,
     here: SocketAddr,
@@ -50,7 +51,7 @@ fn inode(here: SocketAddr, there: SocketAddr) -> io::Result<u32> {
     Ok(u32::from_ne_bytes(inode))
 }
 
-/// A `nlmsghdr` and an `inet_diag_req_v2` of `linux/inet_diag.h`.
+/// Builds the request: a `nlmsghdr` and an `inet_diag_req_v2` of `linux/inet_diag.h`.
 fn question(here: SocketAddrV4, there: SocketAddrV4) -> Vec<u8> {
     let (inet, tcp) = (2, 6);
     let mut body = vec![inet, tcp, 0, 0];

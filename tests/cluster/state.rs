@@ -1,4 +1,5 @@
-//! The cluster state: who may be a member beside it, where it survives, and where it never shows.
+//! Tests the cluster state (the replicated users, backup targets and settings): it excludes members
+//! of older releases, it survives snapshots and crashes, and its secrets never leak.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +13,7 @@ use crate::support::server::{Options, START_MAX, Server, free_port, run};
 
 const SECRET: &str = "k7-never-shown-q2";
 
-/// Adds a target whose heartbeat holds the secret.
+/// Adds a backup target whose heartbeat URL contains the secret.
 fn add_target(node: &Server) -> Reply {
     let folder = node.scratch().join("copies");
     fs::create_dir_all(&folder).unwrap();
@@ -24,7 +25,7 @@ fn add_target(node: &Server) -> Reply {
     node.post("/backups/targets", &json!({ "targets": [target], "force": true }))
 }
 
-/// The sole voter stays the leader.
+/// Starts a read replica, so that `leader` remains the sole voter and keeps the leadership.
 fn replica_of(leader: &Server) -> Server {
     Options::default().flags(&["-raft-non-voter", "-join", &leader.raft().to_string()]).start()
 }
@@ -35,7 +36,7 @@ fn call(node: &Server, name: &str, question: &Value) -> Reply {
     Client::connect(node.raft()).unwrap().request("POST", &path, &headers, body.as_bytes()).unwrap()
 }
 
-/// Begins a mirror. The response starts with three numbers.
+/// Starts a mirror and returns its position, which is the three numbers that begin the response.
 fn mirror_position(node: &Server) -> String {
     let body = node.request("POST", "/db/mirror", &[], &node.get("/db/checksums").body).body;
     let number = |at: usize| u64::from_le_bytes(*body[at..].first_chunk().unwrap()).to_string();
@@ -47,7 +48,7 @@ fn files_in(folder: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
-/// Also looks into each frame of zstd.
+/// Whether `bytes` contain `text`, either directly or inside a zstd frame.
 fn holds(bytes: &[u8], text: &str) -> bool {
     let is_frame = |at: &usize| bytes[*at..].starts_with(b"\x28\xb5\x2f\xfd");
     String::from_utf8_lossy(bytes).contains(text)
@@ -68,7 +69,7 @@ fn the_state_and_an_older_member_exclude_each_other_even_while_members_are_off()
         "id": "old", "incarnation": "i", "raft": address, "http": address, "voter": false,
         "pages": true,
     }});
-    // The last change of the members may still be under way.
+    // Retry, because the previous membership change may still be in progress.
     let change = |name| {
         eventually(name, START_MAX, || (call(&leader, name, &old).status() == 200).then_some(()));
     };
@@ -97,7 +98,7 @@ fn a_snapshot_brings_the_settings_and_a_member_keeps_them_without_a_leader() {
     };
     let early = crash(early);
     leader.execute(&["CREATE TABLE t (v)"]);
-    // A load cuts the log.
+    // A load compacts the log, so the next replica needs a snapshot.
     let copy = leader.get("/db/backup").body;
     assert_eq!(leader.request("POST", "/db/load", &[], &copy).status(), 200);
     let mut nodes = [early, crash(replica_of(&leader))];
@@ -106,7 +107,7 @@ fn a_snapshot_brings_the_settings_and_a_member_keeps_them_without_a_leader() {
         node.spawn();
         await_target(node);
     }
-    // This leaves what a node has when the leader dies right after admitting it.
+    // Simulate a node whose leader died right after admitting it.
     let late = &mut nodes[1];
     late.kill9();
     for name in ["db", "raft"] {
@@ -121,7 +122,8 @@ fn a_snapshot_brings_the_settings_and_a_member_keeps_them_without_a_leader() {
 #[test]
 fn a_secret_is_only_in_private_files_of_the_data_directory() {
     let mut node = Options::default().build();
-    // This endpoint refuses the events, so they stay in the outbox.
+    // This endpoint rejects the CDC events, so they stay in the outbox (the queue of undelivered
+    // events).
     let endpoint = format!("http://{}/nowhere", node.http());
     node.change_flags(&["-cdc-config", &endpoint, "-raft-snap-int", "1h"]);
     node.start();

@@ -1,4 +1,6 @@
-//! `quorlite takeover` and `quorlite rejoin`: losing a majority, and getting the nodes back.
+//! Tests `quorlite takeover` and `quorlite rejoin`. After the majority is lost, a takeover makes
+//! one surviving node a cluster of its own. The other nodes must stop serving once they learn of
+//! it, until `rejoin` saves their data and adds them to the new cluster.
 
 mod backups;
 
@@ -44,7 +46,8 @@ fn cut(cluster: &Cluster) {
     cluster.links().set_all(cluster.nodes.len(), Rule { is_cut: true, ..Rule::default() });
 }
 
-/// Repeats the command while the node still believes in its leader.
+/// Runs `takeover`, retrying while the node still believes that a majority answers. Returns its
+/// stderr.
 fn take_over(cluster: &Cluster, number: usize) -> String {
     eventually("the node takes over", CONVERGE_MAX, || {
         let ran = quorlite(cluster, number, &["takeover", "--yes"]);
@@ -53,7 +56,8 @@ fn take_over(cluster: &Cluster, number: usize) -> String {
     })
 }
 
-/// Waits until the node gives this reason for not being ready, and checks what it refuses.
+/// Waits until the node reports `reason` for not being ready, and checks that it refuses reads and
+/// writes.
 fn await_stopped(cluster: &Cluster, number: usize, why: &str) {
     let node = cluster.node(number);
     eventually("the node knows of the takeover", CONVERGE_MAX, || {
@@ -77,7 +81,7 @@ fn await_stopped(cluster: &Cluster, number: usize, why: &str) {
     }
 }
 
-/// Returns the rows that the node has put aside, as plain SQLite reads them.
+/// Runs `rejoin`, and returns the rows in the file to which the node saved its old data.
 fn rejoin(cluster: &Cluster, number: usize) -> Vec<String> {
     names_in(Path::new(quorlite(cluster, number, &["rejoin"]).expect().trim_end()))
 }
@@ -219,7 +223,8 @@ fn a_voter_behind_a_cut_link_stops_and_the_histories_stay_apart() {
 
     cluster.heal_network();
     await_stopped(&cluster, 1, "node n2 has taken over");
-    // It remembers, though it is a majority and nobody answers.
+    // After a restart node 1 still remembers the takeover, although it is a majority by itself and
+    // no peer answers.
     cluster.node_mut(2).terminate();
     cluster.kill9(1);
     cluster.spawn(1);
@@ -302,7 +307,7 @@ fn the_rest_of_a_minority_follows_the_survivor() {
 #[test]
 fn a_survivor_that_has_moved_tells_the_other_box_and_clients_go_past_that() {
     let mut cluster = voters(2);
-    // Only this one has -join, and that names the old address.
+    // Only node 2 has `-join`, and that flag holds node 1's old address.
     cluster.kill9(2);
     take_over(&cluster, 1);
     cluster.kill9(1);
@@ -385,7 +390,8 @@ fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
             .extend(["-auto-backup".to_owned(), config.clone()]);
         cluster.spawn(number);
     }
-    // Waits for the leader's list of one current copy and `earlier` ones. Returns their names.
+    // Waits until the leader lists one current backup and `earlier` backups from before a takeover.
+    // Returns the names of the earlier ones.
     let await_list = |cluster: &Cluster, earlier: usize| -> Vec<String> {
         eventually("the leader lists the copies", CONVERGE_MAX, || {
             let all = cluster.node(2).ask("/overview");

@@ -1,4 +1,4 @@
-//! Blocking queries, `timeout` and `ready --leader` on the nodes of a cluster.
+//! Tests blocking queries (`watch`), the `timeout` parameter and `ready --leader` in a cluster.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;

@@ -46,7 +46,7 @@ const STAYING: u64 = 3;
 const LARGE_ONE_IN: u64 = 80;
 const LARGE_TIMES_MAX: u64 = 60_000;
 
-/// Rest of a client after each operation: the load is there to be checked, not to be high.
+/// A client's pause after each operation. The load exists to be checked, and need not be high.
 const REST_MILLISECONDS: u64 = 25;
 
 const REST_AFTER_FAILURE: Duration = Duration::from_millis(20);
@@ -68,7 +68,7 @@ const SCHEMA: [&str; 4] = [
     "CREATE TABLE counter (n INTEGER)",
 ];
 
-/// A node's HTTP address and its incarnation number, which increases on restart.
+/// A node's HTTP address and its run number, which increases on each restart.
 type Target = (SocketAddr, u64);
 
 /// The running clients.
@@ -124,7 +124,8 @@ impl Workload {
         Self { clients: clients.collect(), shared }
     }
 
-    /// Updates the node addresses for the clients and starts a new incarnation of this node.
+    /// Tells the clients that this node was stopped or restarted: refreshes all addresses and
+    /// increments the node's run number.
     pub(crate) fn is_reborn(&self, cluster: &Cluster, number: usize) {
         let mut targets = self.shared.targets();
         for (place, node) in cluster.nodes.iter().enumerate() {
@@ -181,13 +182,13 @@ struct Session {
     random: Random,
     record: Record,
     connection: Option<(Target, usize, Client)>,
-    /// Unique numbers given out so far.
+    /// How many unique numbers this client has generated.
     given: u64,
     /// The node that this client is pinned to, if any.
     home: Option<usize>,
     /// The register key and value that this client saw last.
     seen: (u64, Option<u64>),
-    /// The last counter value read, by node and incarnation.
+    /// The last counter value read, by node and run number.
     counters: std::collections::BTreeMap<(usize, u64), u64>,
 }
 
@@ -235,7 +236,7 @@ impl Session {
         u64::try_from(turn).expect("a test is short") * REGISTERS + self.random.below(REGISTERS)
     }
 
-    /// Connects to a node if necessary. Returns its index and incarnation.
+    /// Connects to a node if necessary. Returns its index and run number.
     fn connect(&mut self) -> Option<(usize, u64)> {
         if self.connection.is_none() {
             let targets = self.shared.targets().clone();
@@ -284,7 +285,8 @@ impl Session {
 
 const EXECUTE: &str = "/db/execute?timeout=2s";
 
-/// One operation on a register.
+/// Runs one random operation on a register. Like the other operations below, returns whether it was
+/// acknowledged.
 fn register(session: &mut Session) -> bool {
     let key = session.key();
     match session.random.below(10) {

@@ -17,14 +17,14 @@ use crate::support::eventually;
 use crate::support::server::free_port;
 use crate::support::skipping::skip;
 
-/// WebDriver's codes of keys.
+/// WebDriver's key codes.
 pub(crate) const ENTER: &str = "\u{e007}";
 const CONTROL: &str = "\u{e009}";
 
-/// The key of an element's id in WebDriver's answers.
+/// The JSON key of an element's id in WebDriver's responses.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// The browser runs without a screen and calls no other host.
+/// Flags that make the browser run headless and contact no other host.
 const FLAGS: [&str; 10] = [
     "--headless",
     "--disable-gpu",
@@ -38,11 +38,13 @@ const FLAGS: [&str; 10] = [
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ];
 
-/// Finds an element that a user could operate now.
+/// JavaScript that finds a visible, enabled element by selector and label prefix, inside the dialog
+/// if there is one.
 const FIND: &str = "const [selector, label] = arguments;
     return [...(document.querySelector('dialog') ?? document).querySelectorAll(selector)].find((it) =>
         it.checkVisibility() && !it.ariaDisabled && (it.ariaLabel ?? it.textContent).startsWith(label))";
 
+/// The panic payload that makes `scenario` start its test again.
 struct NetworkChanged;
 
 fn check_network(errors: &str) {
@@ -51,8 +53,10 @@ fn check_network(errors: &str) {
     }
 }
 
-/// Chromium drops its requests, even on loopback, when an interface of the machine changes. The
-/// tests of partitions cause that. Only then does a story begin again.
+/// Runs a browser test, and starts it again if it fails with `ERR_NETWORK_CHANGED`.
+///
+/// Chromium drops its requests, even on loopback, when a network interface of the host changes, and
+/// the network partition tests cause such changes. No other failure is retried.
 pub(crate) fn scenario(tell: fn()) {
     eventually("the machine's interfaces stay as they are", PATIENCE, || {
         match catch_unwind(tell) {
@@ -66,7 +70,7 @@ pub(crate) fn scenario(tell: fn()) {
 pub(crate) struct Browser {
     driver: Child,
     address: SocketAddr,
-    /// The path that commands begin with.
+    /// The path prefix of this session's WebDriver commands.
     session: String,
     home: tempfile::TempDir,
     /// The errors that the page has logged.
@@ -143,6 +147,7 @@ impl Browser {
         self.post("/execute/sync", &json!({"script": script, "args": arguments}))
     }
 
+    /// Polls `probe` until it returns a value, and collects the page's logged errors meanwhile.
     pub(crate) fn until<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
         eventually(what, PATIENCE, || {
             let log = self.post("/se/log", &json!({"type": "browser"}));

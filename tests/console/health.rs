@@ -1,4 +1,5 @@
-//! The cluster's health, its backups and its last hour, as a node that does not lead shows them.
+//! Tests how a node that is not the leader shows the cluster's health, its backups and its
+//! statistics of the last hour.
 
 use std::fs;
 
@@ -11,7 +12,8 @@ use crate::support::server::{Options, Server};
 
 const ATTENTION: &str = "The cluster needs attention";
 
-/// Starts a leader with two targets and CDC. Each of the three works while its folder exists.
+/// Starts a leader with two backup targets and CDC. Each of the three works only while its
+/// directory exists.
 fn leader_with_duties(retries: Option<u32>) -> Server {
     let mut server = Options::default().build();
     let path = |name: &str| server.scratch().join(name).to_string_lossy().into_owned();
@@ -50,7 +52,7 @@ fn replica(leader: &Server) -> Server {
     Options::default().flags(&["-join", &join, "-raft-non-voter", "-node-id=replica"]).start()
 }
 
-/// Renames a folder, and writes so that the leader needs it.
+/// Renames a directory, and then writes a row so that the leader has something to deliver.
 fn move_folder(leader: &Server, from: &str, to: &str) {
     fs::rename(leader.scratch().join(from), leader.scratch().join(to)).expect("it can be moved");
     leader.execute(&["INSERT INTO t VALUES (2)"]);

@@ -1,4 +1,4 @@
-//! Tests the console: its routes over HTTP, and its page in Chromium.
+//! Tests of the web console: its routes over HTTP, and its page in Chromium.
 
 mod browser;
 mod health;
@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Only a failing test waits this long.
+/// Timeout for all waits. Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Starts a server whose `flag` names a file with the content that `make` returns.
+/// Starts a server with `flag` set to a file that contains the JSON that `make` returns.
 fn configured(options: Options, flag: &str, make: impl Fn(&Server) -> Value) -> Server {
     let mut server = options.build();
     let file = server.scratch().join("config.json");
@@ -26,7 +26,8 @@ fn configured(options: Options, flag: &str, make: impl Fn(&Server) -> Value) -> 
     server
 }
 
-/// Starts a server whose users have their names as passwords.
+/// Starts a server with the users `root` and `reader`, whose passwords are their names. Anonymous
+/// callers get the permissions `everybody`.
 fn with_users(everybody: &[&str]) -> Server {
     configured(Options::default().login("root", "root"), "-auth", |_| {
         json!([
@@ -37,7 +38,8 @@ fn with_users(everybody: &[&str]) -> Server {
     })
 }
 
-/// Starts a server with only an archive, and deletes its two customers. Returns that entry.
+/// Starts a server that has an archive but no undo log, and deletes its two customers. Also returns
+/// the Raft index of the deletion.
 fn after_an_accident(options: Options) -> (Server, u64) {
     let server = configured(options, "-auto-backup", |server| {
         let folder = server.scratch().join("archive");
@@ -58,7 +60,7 @@ fn turn_past_off(server: &Server) {
     assert_eq!(reply.status(), 200, "{}", reply.text());
 }
 
-/// Writes, and returns the entry once the archive has it.
+/// Runs a write, waits until it is in the archive, and returns its Raft index.
 fn archived(server: &Server, statements: &Value) -> u64 {
     let written = server.post("/db/execute?raft_index", statements).json();
     let entry = written["raft_index"].as_u64().expect("a write has an entry");
@@ -74,7 +76,7 @@ fn await_archive(server: &Server, entry: u64) {
     });
 }
 
-/// Starts a follower that cannot take the lead, however slow the machine is.
+/// Starts a non-voting follower, so that the leader cannot change however slow the host is.
 fn replica_of(leader: &Server) -> Server {
     let (join, file) = (leader.raft().to_string(), leader.scratch().join("config.json"));
     let flags = ["-join", &join, "-raft-non-voter", "-auto-backup", &file.to_string_lossy()];

@@ -1,4 +1,4 @@
-//! Uses the page as a person would.
+//! Tests that operate the console's page in a browser, as a user would.
 
 use serde_json::json;
 
@@ -81,7 +81,7 @@ fn a_runaway_write_ends_by_stop_or_from_the_list() {
         browser.run(&runaway);
         browser.view("Running");
         browser.sees("holds up writes");
-        // The list is drawn anew all the time, so finding and pressing are one step.
+        // The list is redrawn continually, so one script both finds and clicks the button.
         browser.script("document.querySelector('main .danger').click()", &[]);
         browser.press("End it");
         browser.sees("Nothing is running");

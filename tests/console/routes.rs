@@ -1,4 +1,4 @@
-//! The routes that the console needs, without a browser.
+//! Tests the HTTP routes that the web console uses, without a browser.
 
 use std::net::Shutdown;
 
@@ -130,7 +130,9 @@ fn a_rebuilt_state_that_the_disk_damages_is_not_served() {
     let read = || server.post(&format!("/db/archive/query?before={entry}"), &json!([COUNT]));
     let sound = read().text();
     let scratch = server.directory().join("scratch");
-    // SQLite takes over if the first backup has come before the switch to pages.
+    // The rebuilt state is normally in the file `copy`. If the first backup predates the switch
+    // from SQL entries to page entries, the replay runs SQL, and the state is in a database
+    // directory instead.
     let file = Some(scratch.join("copy"))
         .filter(|it| it.exists())
         .unwrap_or_else(|| corrupt::database_in(&scratch));
@@ -142,13 +144,13 @@ fn a_rebuilt_state_that_the_disk_damages_is_not_served() {
 #[test]
 fn pages_list_each_change_once_from_the_log_and_the_archive() {
     let (server, _) = after_an_accident(Options::default());
-    // These fill several files of the archive.
+    // These writes fill several archive log files.
     let batch = json!(vec!["INSERT INTO customers VALUES (randomblob(6000))"; 60]);
     let mut wanted = Vec::new();
     for round in 0..10 {
         wanted.extend([archived(&server, &batch); 60]);
         if round == 6 {
-            // A load empties the log.
+            // Loading a database empties the Raft log.
             assert_eq!(server.post_bytes("/db/load", &server.get("/db/backup").body).status(), 200);
             eventually("the log has lost the first batch", PATIENCE, || {
                 let page = server.get(&format!("/db/history?index={}", wanted[0])).json();
@@ -178,7 +180,7 @@ fn temporary_databases_give_way_to_the_node() {
     refused(&huge, 507, "Make room in /");
     let state = || server.post_bytes(&format!("/db/archive/state?before={entry}"), b"");
     assert_eq!(state().status(), 200);
-    // That is less than `-disk-free-min` and a sixteenth of this disk.
+    // This leaves less free space than `-disk-free-min` plus a sixteenth of this disk.
     disk.fill(22 << 20);
     let scratch = server.directory().join("scratch");
     eventually("the state is removed", PATIENCE, || (!scratch.exists()).then_some(()));

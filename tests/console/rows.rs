@@ -1,4 +1,4 @@
-//! Browses tables, and saves rows as CSV files.
+//! Tests browsing tables in the web console, and saving rows as CSV files.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ fn browse(browser: &Browser, server: &Server, name: &str) {
     browser.sees("Rows 1 to");
 }
 
-/// Waits for a page, and returns its first column.
+/// Waits for a page of rows, and returns its first column.
 fn firsts(browser: &Browser) -> Vec<Value> {
     let read = "const rows = document.querySelector('.values')?.tBodies[0].rows;
         return rows && [...rows].map((row) => row.cells[0].textContent)";

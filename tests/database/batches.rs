@@ -86,6 +86,8 @@ fn marked(request: &Batch) -> Batch {
     marked
 }
 
+/// Applies random requests to one database in batches and to another one at a time, and checks that
+/// the outcomes and the final contents are equal.
 fn compare(seed: u64, foreign_keys: &str) {
     let mut random = Random(seed);
     let requests: Vec<Batch> = (0..60).map(|_| random_request(&mut random)).collect();

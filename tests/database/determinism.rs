@@ -1,4 +1,5 @@
-//! The same entries give the same database: at any time, in any batches, after any restart.
+//! Tests that the same log entries produce the same database, regardless of when they are applied,
+//! how they are batched, and whether the database is reopened in between.
 
 use quorlite::command::Batch;
 
@@ -42,6 +43,8 @@ fn entries() -> Vec<Batch> {
     entries
 }
 
+/// Applies `entries` in random batches, with random restarts unless `seed` is 0. Returns the
+/// outcomes of each entry and the final contents of the database.
 fn run(entries: &[Batch], seed: u64, batch_max: usize) -> (Vec<Vec<String>>, Vec<String>) {
     let mut random = Random(seed);
     let mut database = Database::new();

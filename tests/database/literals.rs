@@ -1,4 +1,5 @@
-//! Rows that share a compiled statement get the values that plain SQLite parses from their text.
+//! Tests the optimisation that turns the literals of an INSERT into parameters, so that many rows
+//! share one compiled statement. The stored values and the errors must be those of plain SQLite.
 
 use quorlite::command::Stamp;
 use rusqlite::Connection;
@@ -6,7 +7,7 @@ use rusqlite::types::ValueRef;
 
 use crate::database::support::{Database, Random, show};
 
-/// After the largest row id, SQLite would choose new ones at random.
+/// The CHECK keeps row ids below the maximum, after which SQLite would choose them at random.
 const SCHEMA: &str = "
     CREATE TABLE t(i INTEGER, r REAL, n NUMERIC, x TEXT, b);
     CREATE TABLE seen(a, b);
@@ -14,7 +15,7 @@ const SCHEMA: &str = "
     CREATE TABLE exact(id INTEGER PRIMARY KEY CHECK(id < 1e18),
         r REAL, i INT, x TEXT, a ANY) STRICT;";
 
-/// Literals at the edges, and texts that only look like one.
+/// Edge cases of literals, and texts that only resemble a literal.
 const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-999 -1e-999 1.2.3 \
     4.9406564584124654e-324 2.2250738585072011e-308 1.7976931348623158e308 9007199254740993.0 \
     9223372036854775807 9223372036854775808 -9223372036854775808 -9223372036854775809 +1 --1 1-1 \
@@ -22,11 +23,12 @@ const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-
     1_000 0x10 -0x10 1e1-1 12ab NULL null NULLL TRUE '' '''' 'a''b' '1' '1.50' '1e3' ';' '?' \
     '\u{feff}a' '\u{e9}\u{ffff}\u{1f600}' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
 
-/// Parts of texts, with escapes that are whole, cut short or invalid.
+/// Fragments of strings, with complete, truncated and invalid escape sequences.
 const PARTS: &str = "a n aa '' ; \u{e9} \u{feff} \u{ffff} \u{1f600} \\n \\r \\012 \\ \\\\ \\u000a \
     \\u000D \\u001f \\u0000 \\u0027 \\u00e9 \\ud800 \\u000 \\u000g \\000a 1 .5";
 
-/// A text with line breaks as dumps write it, or nearly so.
+/// Returns a random call of `unistr` or `replace`, which dumps use to write text with line breaks.
+/// Some calls differ slightly from the form that dumps use.
 fn call(random: &mut Random) -> String {
     let parts: Vec<&str> = PARTS.split(' ').collect();
     let text: String = (0..random.below(6)).map(|_| random.pick(&parts)).collect();
@@ -83,7 +85,8 @@ fn a_failed_row_among_its_like_is_named_and_nothing_stays() {
     assert_eq!(db.execute(&["DELETE FROM u"]), ["error: no such table: u"]);
 }
 
-/// Runs each statement by itself in plain SQLite, and all as a script. Compares results and values.
+/// Runs the statements one by one in plain SQLite, and as one script in Quorlite. Compares the
+/// results and the stored values.
 fn compare(schema: &str, statements: &[String]) {
     let plain = Connection::open_in_memory().expect("it opens");
     let schema = format!("{schema}; CREATE TABLE seen(a, b); CREATE TABLE exact(a);");

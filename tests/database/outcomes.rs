@@ -1,4 +1,4 @@
-//! Statement results: counts, rows and SQLite's error messages.
+//! Tests the results of statements: row counts, returned rows and SQLite's error messages.
 
 use quorlite::command::{Parameters, Statement, Value};
 

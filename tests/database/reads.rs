@@ -1,4 +1,4 @@
-//! The pool of read-only connections.
+//! Tests queries on the pool of read-only connections (`Readers`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -179,7 +179,8 @@ fn texts_are_told_apart() {
     let db = filled();
     let readers = db.readers();
     let reads = |sql: &str| readers.is_read_only(&statement(sql)).unwrap();
-    // Queries ignore setting pragmas. The pragma must not be cached as read-only because of that.
+    // A query ignores a pragma that changes a setting, which must not cause the pragma to be cached
+    // as read-only.
     query(&readers, &["PRAGMA foreign_keys=OFF"], &QueryOptions::default());
     for sql in [
         "SELECT 1",

@@ -1,4 +1,5 @@
-//! Forbidden statements are rejected in any spelling and change nothing.
+//! Tests that forbidden statements are rejected in any spelling and change nothing, and that
+//! permitted statements and pragmas work.
 
 use std::time::{Duration, Instant};
 
@@ -120,7 +121,7 @@ fn no_detour_reaches_a_shadow_table() {
     for request in [
         &[insert, &lasting, insert][..],
         &[insert, &temporary, insert],
-        // FTS5 compiles the trigger with a statement of its own.
+        // The trigger is compiled as part of a statement that FTS5 runs internally.
         &[
             "INSERT INTO docs VALUES('a'); PRAGMA foreign_keys=ON",
             "CREATE TABLE c(i REFERENCES docs_content ON DELETE CASCADE); INSERT INTO c VALUES(1)",
@@ -224,7 +225,7 @@ const PASSED_OVER: &[&str] = &[
     "PRAGMA threads=4",
 ];
 
-/// Pragmas that a query sets for itself at most.
+/// Pragmas that writes obey. In a query, their effect must not outlast that query.
 const OBEYED: &[&str] = &[
     "PRAGMA foreign_keys=ON",
     "PRAGMA defer_foreign_keys=ON",

@@ -1,4 +1,4 @@
-//! SQL scripts of any size, run as one write.
+//! Tests SQL scripts, such as dumps, which may have any size and run as one atomic write.
 
 use std::io::{self, Read};
 

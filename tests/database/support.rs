@@ -1,4 +1,4 @@
-//! A test database in a temporary folder, with helpers to write and query it.
+//! A test database in a temporary directory, with helpers to write and query it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ impl Database {
         self.applier = Some(applier.expect("the database opens"));
     }
 
-    /// Applies consecutive entries, each with a stamp derived from its index.
+    /// Applies each batch as the next log entry. The entry's time and random seed (its `Stamp`) are
+    /// derived from its index.
     pub(crate) fn apply(&mut self, batches: &[Batch]) -> Vec<Applied> {
         let first = self.index + 1;
         let tasks: Vec<_> =
@@ -123,6 +124,7 @@ pub(crate) fn batch(statements: &[&str]) -> Batch {
     }
 }
 
+/// Returns a disconnect check for a client that stays connected.
 pub(crate) fn nobody_leaves() -> Gone {
     Arc::new(|| false)
 }
@@ -143,7 +145,7 @@ pub(crate) fn rows(outcome: &Outcome) -> &Rows {
     }
 }
 
-/// Outcomes in a short form: `id=1 rows=2`, `a b: 1 'x' | 2 NULL`, `error: ...`.
+/// Formats outcomes in a short form: `id=1 rows=2`, `a b: 1 'x' | 2 NULL`, `error: ...`.
 pub(crate) fn show(outcomes: &[Outcome]) -> Vec<String> {
     outcomes.iter().map(|outcome| show_one(&outcome.result)).collect()
 }

@@ -1,4 +1,6 @@
-//! A folder that was copied without its times opens at any moment, unless its content differs.
+//! Tests that a database directory still opens after it was copied without its modification times,
+//! whatever state it was in. Recovery then has to check the content of the file, and must refuse a
+//! copy whose content differs.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,7 +13,8 @@ use tempfile::TempDir;
 
 use crate::files::support::{Node, folder, generous, photograph};
 
-/// Copies a folder as `cp -r` does. The checksums of pages are lost too.
+/// Copies a directory as `cp -r` does, losing the modification time of the database. Also removes
+/// the page checksums.
 fn copied(from: &Path) -> TempDir {
     let copy = photograph(from);
     fs::remove_file(copy.path().join("sums")).ok();
@@ -21,6 +24,8 @@ fn copied(from: &Path) -> TempDir {
     copy
 }
 
+/// Asserts that a copy of `from` opens and, if the last checkpoint was complete, that a copy with a
+/// flipped bit does not.
 fn assert_copies_are_judged(from: &Path, what: &str) {
     let mark = recovery::recover(copied(from).path()).expect(what).mark().clone();
     if let State::Whole(_) = mark.state {

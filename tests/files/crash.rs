@@ -1,4 +1,5 @@
-//! After any crash, the database recovers to exactly the entry recorded in its mark file.
+//! Tests that after any crash the database recovers to exactly the log entry that its checkpoint
+//! record (`Mark`) specifies, and that recovery refuses files that do not match this record.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -21,7 +22,8 @@ fn insert(node: &mut Node, count: u64) {
     }
 }
 
-/// Corrupts the unsynced part of the WAL, after the frames that the mark covers.
+/// Corrupts everything that is not synced: the WAL after the frames that the checkpoint record
+/// covers, the `-shm` file and the temporary checkpoint record.
 fn damage_unsynced(folder: &Path) {
     let mark = Mark::read(folder).expect("the test is right");
     let wal = folder.join(format!("{}-wal", mark.database));
@@ -43,7 +45,8 @@ fn damage_unsynced(folder: &Path) {
     }
 }
 
-/// Recovers the database, asserts that its content matches the mark, and returns the index.
+/// Recovers the database, asserts that its content matches the checkpoint record, and returns the
+/// index of the last applied entry.
 fn check(folder: &Path) -> u64 {
     let node = Node::start(folder);
     assert_sound(&node.writer);
@@ -94,7 +97,8 @@ fn a_crash_between_copying_and_marking_is_made_good() {
     insert(&mut node, 20);
     let before = photograph(home.path());
     node.checkpoint();
-    // Simulate a crash after the main file was updated but before the final mark was written.
+    // Simulate a crash after the main file was updated but before the final checkpoint record was
+    // written.
     let mark = Mark::read(home.path()).unwrap();
     let wal = fs::read(file_ending(home.path(), "-wal")).unwrap();
     let salt = |at: usize| u32::from_be_bytes(wal[at..at + 4].try_into().unwrap());
@@ -104,7 +108,7 @@ fn a_crash_between_copying_and_marking_is_made_good() {
     let crashed = photograph(home.path());
     damage_unsynced(crashed.path());
     assert_eq!(check(crashed.path()), node.index);
-    // As if only part of the main file had reached the disk.
+    // Simulate a crash in which the writes to the main file did not reach the disk.
     let crashed = photograph(home.path());
     let old = file_ending(before.path(), ".sqlite");
     fs::copy(old, file_ending(crashed.path(), ".sqlite")).unwrap();

@@ -1,4 +1,5 @@
-//! A dump loads back to an equal database, here and in the stock `sqlite3`.
+//! Tests that loading a SQL dump reproduces the database, both in the linked SQLite library and in
+//! the stock `sqlite3` shell.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};

@@ -1,4 +1,5 @@
-//! A loaded dump gives the same answers as its source, whatever the source holds.
+//! Tests that a database loaded from a dump returns the same query results as its source, even if
+//! the source has unusual content, such as an edited schema or invalid UTF-16.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -38,7 +39,8 @@ fn load_in_shell(path: &Path, text: &[u8]) {
     assert!(status.expect("sqlite3 runs").success(), "sqlite3 loads the dump");
 }
 
-/// Dumps what `sql` creates, loads it here and in `sqlite3`, and compares the rows of `questions`.
+/// Creates a database with `sql`, dumps `selection`, and loads the dump in Quorlite and in
+/// `sqlite3`. Asserts that `queries` return the same rows as in the source, and returns the dump.
 fn assert_answers_of(selection: Selection, sql: &str, questions: &[&str]) -> String {
     let home = folder();
     let path = home.path().join("source");

@@ -1,4 +1,5 @@
-//! Loading an invalid file fails with an error that gives the reason.
+//! Tests the checks on an uploaded file (a load): valid databases and SQL scripts are accepted, and
+//! an invalid file fails with an error that states the reason.
 
 use std::fs;
 use std::io::{self, Read, Write as _};
@@ -24,7 +25,7 @@ const ROWS: &str = "CREATE TABLE t(a INTEGER PRIMARY KEY, b TEXT); CREATE INDEX 
     WITH RECURSIVE n(x) AS (VALUES(1) UNION ALL SELECT x+1 FROM n WHERE x<3000)
     INSERT INTO t SELECT x, hex(randomblob(40)) FROM n;";
 
-/// Uploads, stages and checks, as a node does.
+/// Stages an upload in `dir` and checks it, as a node does. Returns its kind and the staged file.
 fn load(folder: &Path, source: impl Read) -> Result<(Kind, PathBuf), LoadError> {
     let room = Room { folder: folder.to_owned(), reserve: 0 };
     let mut upload = Upload::new(source, room)?;

@@ -1,7 +1,7 @@
 //! Tests of the database file: crashes at every step, snapshots under load, and invalid files.
 //!
-//! A crash is simulated by copying the folder between two steps and corrupting unsynced data. The
-//! tests then check what SQLite reads.
+//! A crash is simulated by copying the directory between two steps and corrupting unsynced data.
+//! The tests then check what SQLite reads.
 
 mod copied;
 mod crash;

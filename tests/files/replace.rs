@@ -1,4 +1,5 @@
-//! Replacing the database is atomic.
+//! Tests that replacing the database file, as a load does, is atomic. The previous file is kept as
+//! the undo point, so that the load can be undone.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use rusqlite::Connection;
 
 use crate::files::support::{Node, assert_sound, folder, generous, open_writer, photograph, query};
 
+/// Creates a database file to load, with one row that holds `value`.
 fn body(folder: &Path, value: i64) -> PathBuf {
     let path = folder.join(format!("body-{value}"));
     let connection = Connection::open(&path).expect("the test is right");
@@ -81,7 +83,8 @@ fn a_crash_before_the_mark_leaves_the_old_and_after_it_the_new_one() {
     let old = node.checkpoint();
     let file = body(bodies.path(), 2);
     let before = photograph(home.path());
-    // Crash after linking the new file (complete or partial) but before writing the mark.
+    // Crash after linking the new file (complete or partial) but before writing the checkpoint
+    // record.
     for bytes in [fs::read(&file).unwrap(), vec![7; 5000]] {
         let crashed = photograph(home.path());
         fs::write(crashed.path().join("database-2.sqlite"), bytes).unwrap();
@@ -95,7 +98,7 @@ fn a_crash_before_the_mark_leaves_the_old_and_after_it_the_new_one() {
     replace::replace(&mut node.marked, Some(&old), &file, standing).unwrap();
     let crashed = photograph(home.path());
     assert_eq!(value(crashed.path()), ["Integer(2)"]);
-    // Crash after writing the mark but before removing the old files.
+    // Crash after writing the checkpoint record but before removing the old files.
     fs::copy(before.path().join("database-1.sqlite"), crashed.path().join("database-0.sqlite"))
         .unwrap();
     assert_eq!(value(crashed.path()), ["Integer(2)"]);

@@ -1,8 +1,8 @@
-//! Rescues a stopped node's database and log into one file, with entries of all kinds, including
-//! some that cannot be applied.
+//! Tests `rescue`, which combines a stopped node's database and Raft log into one SQLite file. The
+//! logs have entries of all kinds, including some that cannot be applied.
 //!
-//! The logs are built by hand to include legacy and uncommitted entries. The client tests rescue
-//! real nodes.
+//! The logs are built by hand so that they can include legacy and uncommitted entries. The tests of
+//! the client rescue real nodes.
 
 use std::fs;
 use std::io::Write as _;
@@ -63,7 +63,8 @@ impl Directory {
         self.ask_by(Work::Batch(batch), &serde_json::json!([sql]).to_string());
     }
 
-    /// Stores a body file for a log entry and returns its SHA-256.
+    /// Stores a detached body (the payload of an entry that is kept outside the log), and returns
+    /// its SHA-256.
     fn body(&self, bytes: &[u8]) -> String {
         let bodies = Bodies::open(&self.path().join("bodies")).expect("it opens");
         let mut staging = bodies.stage().expect("a file can be made");
@@ -87,7 +88,7 @@ impl Directory {
         files(&self.path())
     }
 
-    /// Lists the folder that contains the data directory.
+    /// Lists the parent of the data directory.
     fn names(&self) -> Vec<String> {
         let found = fs::read_dir(self.home.path()).expect("it is there");
         let name =
@@ -167,7 +168,7 @@ fn what_stands_before_damage_in_the_log_is_written() {
     }
     let logs = files(&directory.path().join("raft"));
     assert!(logs.len() > 3, "{} segments", logs.len());
-    // A flip in a head or in a header costs nothing, so these are in the bodies of entries.
+    // Flip bits in the bodies of entries, because a flipped bit in a header loses no data.
     let text_in = |at: usize| logs[at].1.windows(6).rposition(|it| it == b"INSERT").expect("SQL");
     for (at, offset) in [(2, text_in(2)), (1, text_in(1))] {
         let (path, bytes) = &logs[at];

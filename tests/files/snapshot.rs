@@ -1,4 +1,7 @@
-//! A snapshot stays at one index despite concurrent writes, and fails instead of truncating.
+//! Tests snapshots, from which backups, dumps and transfers to other members are read. A snapshot
+//! stays at one log index despite concurrent writes, because it holds a pin (a read transaction
+//! that keeps the WAL from being reset). If a limit ends the pin, the stream must fail instead of
+//! appearing complete.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -243,7 +246,7 @@ fn an_ended_dump_fails_and_frees_the_wal() {
     let mut text = dump::dump(node.snapshot(&pins), Selection::All).unwrap();
     write(&mut node, 5);
     assert_eq!(pins.enforce(1, 0), Some(Breach::WalBytes));
-    // The dump thread notices the breach while it waits for the reader.
+    // The dump thread notices that the limit was exceeded while it waits for the reader.
     let began = std::time::Instant::now();
     while !node.checkpoint().complete {
         assert!(began.elapsed() < Duration::from_secs(20), "the dump keeps its pin");

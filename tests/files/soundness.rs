@@ -1,4 +1,5 @@
-//! Valid files that SQLite's integrity check complains about, and damaged files that it passes.
+//! Tests `load::check` where it has to differ from SQLite's integrity check: on valid files that
+//! SQLite complains about, and on damaged files that SQLite accepts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -75,8 +76,9 @@ fn damage_is_found_beside_what_is_none() {
     }
 }
 
-/// Checks a file for each page that `change` writes, with the write of that page lost. Returns the
-/// owner of each page, and what the check says.
+/// Simulates lost writes. For each page that `change` writes, checks a file in which that page
+/// still has its old content. Returns the table or index that each page belongs to, with the result
+/// of the check.
 fn lose_each_write(sql: &str, change: &str) -> Vec<(String, Result<Vec<String>, LoadError>)> {
     let home = folder();
     let path = make(home.path(), sql);
@@ -129,7 +131,8 @@ fn a_stale_page_of_a_virtual_table_is_found() {
     ] {
         let sql = format!("CREATE VIRTUAL TABLE v USING {module}; {rows}");
         let mut found = lose_each_write(&sql, "DELETE FROM v WHERE rowid = 2");
-        // SQLite does not check the figures by which FTS4 ranks, nor that FTS5 has each shortcut.
+        // SQLite checks neither the statistics by which FTS4 ranks results, nor that the `_idx`
+        // table of FTS5 is complete.
         let is_unchecked = |owner: &str| match module {
             "fts4(a)" => ["v_docsize", "v_stat"].contains(&owner),
             "fts5(a)" => owner == "v_idx",
@@ -145,13 +148,15 @@ fn a_stale_page_of_a_virtual_table_is_found() {
     }
 }
 
-/// Its rows are `t`, its automatic index, `i`, `g`, `v`, `f`, `u` and `sqlite_sequence`.
+/// A schema whose rows in `sqlite_schema` are, in order: `t`, its automatic index, `i`, `g`, `v`,
+/// `f`, `u` and `sqlite_sequence`.
 const OBJECTS: &str = "CREATE TABLE t(a UNIQUE, b); CREATE INDEX i ON t(b);
     CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END; CREATE VIEW v AS SELECT 1;
     CREATE VIRTUAL TABLE f USING dbstat; CREATE TABLE u(a INTEGER PRIMARY KEY AUTOINCREMENT);
     INSERT INTO t VALUES(1, 2); PRAGMA writable_schema=ON;";
 
-/// Expects that the check refuses [`OBJECTS`] after `change`, in both kinds of encoding.
+/// Asserts that the check refuses [`OBJECTS`] after `change`, in both UTF-8 and UTF-16, with an
+/// error that contains `words`.
 fn assert_refused(change: &str, words: &str) {
     for encoding in ["UTF-8", "UTF-16be"] {
         let home = folder();
@@ -239,7 +244,7 @@ fn a_name_that_is_not_utf_16_is_refused() {
     let home = folder();
     let path = make(home.path(), "PRAGMA encoding='UTF-16be'; CREATE TABLE \"\u{10041}\"(a)");
     let mut bytes = fs::read(&path).unwrap();
-    // SQLite reads any unit after the first half of a pair as its second half.
+    // SQLite treats any code unit after a high surrogate as the low surrogate.
     while let Some(at) = bytes.windows(4).position(|pair| pair == [0xd8, 0, 0xdc, 0x41]) {
         bytes[at + 2] = 0;
     }
@@ -274,7 +279,8 @@ fn schema_rows_that_sqlite_writes_are_accepted() {
     }
 }
 
-/// Creates a database in which each `caf_` of `sql` ends with a letter of Latin-1.
+/// Creates a database from `sql`, and replaces the underscore of each `caf_` by a Latin-1 letter,
+/// which is invalid UTF-8.
 fn make_latin_1(folder: &Path, sql: &str) -> PathBuf {
     let path = make(folder, sql);
     let mut bytes = fs::read(&path).expect("the test is right");

@@ -1,4 +1,5 @@
-//! Shared helpers: a database folder with a writer, and a comparable listing of its content.
+//! Shared helpers: a database directory with a writer, simulated crashes, and a listing of a
+//! database's content that can be compared.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,10 +15,12 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use tempfile::TempDir;
 
-/// A database folder with its writer, as a node has it.
+/// A database directory and its write connection, as in a node but without Raft.
 pub(crate) struct Node {
+    /// The directory with its checkpoint record (`Mark`).
     pub(crate) marked: Marked,
     pub(crate) writer: Connection,
+    /// The index of the last applied entry.
     pub(crate) index: u64,
 }
 
@@ -76,11 +79,12 @@ pub(crate) fn folder() -> TempDir {
     tempfile::tempdir().expect("there is a temporary folder")
 }
 
+/// Returns a registry of snapshots whose limits never end a snapshot.
 pub(crate) fn generous() -> Pins {
     Pins::new(Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 })
 }
 
-/// A copy of a folder's files, as a crash at this moment would leave them.
+/// Copies a directory's files, as a crash at this point would leave them.
 pub(crate) fn photograph(from: &Path) -> TempDir {
     let to = folder();
     for entry in std::fs::read_dir(from).expect("the folder is there") {
@@ -93,7 +97,7 @@ pub(crate) fn photograph(from: &Path) -> TempDir {
     to
 }
 
-/// Returns the only file in `folder` with this suffix.
+/// Returns the only file in `dir` with this suffix.
 pub(crate) fn file_ending(folder: &Path, ending: &str) -> PathBuf {
     let mut found: Vec<_> = std::fs::read_dir(folder)
         .expect("the folder is there")

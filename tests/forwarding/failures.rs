@@ -1,4 +1,4 @@
-//! Forwarding when the leader is unreachable, loses the response, or is no longer the leader.
+//! Tests forwarding when the leader is unreachable, loses the response, or is no longer the leader.
 
 use std::cell::Cell;
 use std::io::Read;
@@ -47,7 +47,7 @@ fn a_leader_that_stays_away_is_tried_twice_and_nothing_was_done() {
 
 #[test]
 fn an_answer_that_is_lost_is_an_unknown_outcome_and_never_asked_for_again() {
-    // Cut before the first byte, within the head, within a short body, and by a reset.
+    // Close the connection before the first byte, within the head, and within a short body.
     let endings: [&str; 3] =
         ["", "HTTP/1.1 200 OK\r\nContent-Le", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"];
     for ending in endings {
@@ -200,7 +200,7 @@ fn an_answer_without_a_length_is_not_believed() {
     assert_eq!(fate(&passed), Some(Fate::Unknown), "{}", why(passed));
 }
 
-/// A client's body that fails half way.
+/// A client's request body that fails after this many bytes.
 struct Broken(usize);
 
 impl Read for Broken {
@@ -267,7 +267,8 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
     let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
     assert_eq!(answered(passed).2, "1000000");
 
-    // Rejected after part of the stream was consumed: it had no effect but cannot be retried.
+    // If the leader rejects it after part of the stream was consumed, the request had no effect but
+    // cannot be retried.
     let late = Fake::start(|_, connection| {
         connection.head();
         connection.say("HTTP/1.1 100 Continue\r\n\r\n");

@@ -1,4 +1,5 @@
-//! The leader's side of forwarding, tested on the Raft listener of a real node.
+//! Tests the leader's side of forwarding: the `Gate` on a real node's Raft listener, which passes
+//! forwarded client requests to the API and all other requests to the Raft handler.
 
 use std::net::SocketAddr;
 use std::path::Path;

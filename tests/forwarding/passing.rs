@@ -1,4 +1,4 @@
-//! Forwarding of requests and responses without faults.
+//! Tests that requests and responses are forwarded faithfully when nothing fails.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Large forwarded bodies are streamed in both directions, and truncation is always visible.
+//! Tests that large forwarded bodies are streamed in both directions, and that truncation is always
+//! visible.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,7 +12,7 @@ use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request,
 use super::support::{Fake, header, terms, why};
 use crate::support::alone;
 
-/// More than any buffer on the way.
+/// Larger than any buffer between the client and the leader.
 const LARGE: u64 = 200 << 20;
 /// Limit on the resident memory of the whole test process.
 const RESIDENT_MAX_KB: u64 = 40 << 10;

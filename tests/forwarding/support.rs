@@ -1,4 +1,5 @@
-//! A scripted leader on a raw socket, and requests that are forwarded to it.
+//! Helpers for the forwarding tests: a scripted leader on a raw socket, and requests to forward to
+//! it.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -57,7 +58,7 @@ impl Fake {
         leader_at(&self.address.to_string())
     }
 
-    /// The requests whose heads came in, in order.
+    /// The requests whose heads have arrived, in order.
     pub(crate) fn seen(&self) -> Vec<ReceivedRequest> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -68,7 +69,7 @@ pub(crate) fn leader_at(raft_address: &str) -> Leader {
 }
 
 impl FakeConnection {
-    /// Reads a head; `None` when the connection ended instead.
+    /// Reads a request head. Returns `None` if the connection ended instead.
     pub(crate) fn head(&mut self) -> Option<String> {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
@@ -81,7 +82,7 @@ impl FakeConnection {
         Some(head)
     }
 
-    /// Reads a head and its body, if that has a length.
+    /// Reads a request head, and the body if the head has a `Content-Length`.
     pub(crate) fn request(&mut self) -> Option<ReceivedRequest> {
         let head = self.head()?;
         let length = header(&head, "content-length").and_then(|value| value.parse().ok());

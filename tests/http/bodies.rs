@@ -1,4 +1,5 @@
-//! Request bodies: truncated, stalled and unread ones.
+//! Tests how the HTTP listener handles request bodies, including truncated, stalled and unread
+//! ones.
 
 use std::io::Write;
 use std::sync::atomic::Ordering;
@@ -28,7 +29,7 @@ fn both_framings_give_the_same_body_also_byte_by_byte() {
     });
 }
 
-/// A statement whose end is missing must not run.
+/// A truncated body must be rejected, because a statement whose end is missing must not run.
 #[test]
 fn a_body_cut_at_any_byte_is_never_taken_for_whole() {
     with_listener(patient(), |node| {
@@ -154,7 +155,7 @@ fn unread_bodies_never_become_requests() {
     });
 }
 
-/// A client that sends all of a large body before it reads still sees why it was refused.
+/// A client that sends all of a large body before it reads still receives the error response.
 #[test]
 fn a_refusal_reaches_a_client_that_is_still_sending() {
     let limits = Limits { linger: SOON, ..patient() };

@@ -1,4 +1,4 @@
-//! Many concurrent clients, and clients that send many requests.
+//! Tests the HTTP listener with many concurrent clients, and with clients that send many requests.
 
 use std::io::Write;
 use std::sync::Barrier;
@@ -21,7 +21,7 @@ fn a_burst_of_connections_is_answered_whole() {
             for peer in &mut peers {
                 assert_eq!(peer.read_reply().status, 200);
             }
-            // A connection queued behind another would have to wait for that one's idle timeout.
+            // A connection queued behind another would have to wait for the other's idle timeout.
             assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
         }
     });
@@ -128,19 +128,19 @@ fn pipelined_requests_have_back_pressure() {
     });
 }
 
-/// Reads until the end, counting status lines.
+/// Reads until the connection closes, and asserts that `wanted` replies had status 200.
 fn count_replies(peer: &mut Peer, wanted: usize) {
     use std::io::{BufRead, BufReader};
     let mut lines = BufReader::new(&mut peer.0).split(b'\n');
     let mut found = 0;
     while let Some(line) = lines.next().transpose().expect("it ends cleanly") {
-        // A body of "ready" has no line end: the next status line follows it.
+        // The body "ready" has no line end, so the next status line follows on the same line.
         found += usize::from(line.windows(12).any(|part| part == b"HTTP/1.1 200"));
     }
     assert_eq!(found, wanted, "each request has its reply");
 }
 
-/// Clients that connect and reset at once.
+/// Each client connects and immediately resets its connection.
 #[test]
 fn a_storm_of_resets_passes() {
     with_listener(patient(), |node| {

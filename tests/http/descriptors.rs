@@ -1,6 +1,8 @@
-//! Exhausts descriptors and threads in a child process with lowered limits.
+//! Tests that the HTTP listener survives running out of file descriptors and threads.
 //!
-//! The child is this binary, running the same test with `CHILD` set. It serves until stdin closes.
+//! Resource limits apply to a whole process, so the listener runs in a child process with lowered
+//! limits. The child is this test binary, running the same test with the environment variable
+//! `CHILD` set. It serves until its stdin closes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -31,8 +33,8 @@ fn accepting_survives_running_out_of_descriptors() {
         node.assert_well("they are gone");
 
         let mut working: Vec<Peer> = Vec::new();
-        // A connection whose request is not read yet may be closed to make room. That is no
-        // refusal.
+        // The listener may evict a connection whose request it has not read yet. An eviction does
+        // not count as a refusal.
         let start = Instant::now();
         while working.len() < 20 || !working.iter().any(|peer| peek(peer) == Some(1)) {
             assert!(start.elapsed() < SOON * 4, "nobody is refused");
@@ -93,7 +95,8 @@ fn serve_as_child(limits: Limits, resource: Resource, limit: u64) {
     node.routes.release();
 }
 
-/// Returns 1 if a reply has come, 0 if the connection has ended without one, and else `None`.
+/// Returns `Some(1)` if a reply has arrived, `Some(0)` if the connection has ended without a reply,
+/// and `None` if it is still waiting.
 fn peek(peer: &Peer) -> Option<usize> {
     match recv(&peer.0, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
         Ok((count, _)) => Some(count),
@@ -109,7 +112,7 @@ struct ChildServer {
 
 impl ChildServer {
     fn start(test: &str, limit: u32) -> Self {
-        // The child may run as a user who cannot enter the folder of this binary.
+        // The child may run as a user who cannot enter the directory of this binary.
         let mut command = Command::new("/proc/self/exe");
         command.args([&format!("descriptors::{test}"), "--exact", "--nocapture"]);
         command.env(CHILD, limit.to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -126,7 +129,7 @@ impl ChildServer {
         Self { child, address: address.parse().expect("an address") }
     }
 
-    /// Sends the child an order, and returns the number of requests that it has begun.
+    /// Sends the child a command, and returns the number of requests that the child has begun.
     fn tell(&mut self, order: &str) -> u64 {
         writeln!(self.child.stdin.as_mut().expect("it is piped"), "{order}").expect("it reads");
         let output = self.child.stdout.as_mut().expect("it is piped");
@@ -134,7 +137,7 @@ impl ChildServer {
         lines.find_map(|line| line.strip_prefix("requests ")?.parse().ok()).expect("it answers")
     }
 
-    /// Sends a request for `/hold`, and waits until the child works on it or turns it away.
+    /// Sends a request for `/hold`, and waits until the child starts or refuses the request.
     fn hold(&mut self) -> Peer {
         let before = self.tell("count");
         let mut peer = Peer::connect(self.address);

@@ -1,4 +1,5 @@
-//! Invalid request heads get the right status, and nothing after them is executed.
+//! Tests how the HTTP listener parses request heads. An invalid head gets the right error status,
+//! and no bytes after it are executed as a request.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ fn assert_refused(node: &Node, request: &str, statuses: &[u16]) {
     assert_eq!(node.routes.markers.load(Ordering::SeqCst), 0, "{request:?} smuggled");
 }
 
-/// Bodies whose length two parsers could see differently.
+/// In each case, two HTTP parsers could disagree about the length of the body.
 #[test]
 fn nothing_is_smuggled_behind_doubtful_framing() {
     let framings = [
@@ -145,7 +146,7 @@ fn what_the_standard_allows_is_taken() {
     });
 }
 
-/// HTTP/2 without TLS, and versions that do not exist.
+/// Covers HTTP/2 without TLS, and versions that the listener does not know.
 #[test]
 fn other_versions_are_told_so_and_leave_nothing_behind() {
     with_listener(patient(), |node| {
@@ -159,7 +160,6 @@ fn other_versions_are_told_so_and_leave_nothing_behind() {
     });
 }
 
-/// Size limits of the request head.
 #[test]
 fn heads_beyond_the_limits_are_refused() {
     with_listener(patient(), |node| {
@@ -194,7 +194,7 @@ fn an_endless_line_is_cut() {
     });
 }
 
-/// Heads that come byte by byte, or half, or not at all.
+/// Covers heads that arrive byte by byte, only in part, or not at all.
 #[test]
 fn slow_heads_are_cut_at_the_deadline() {
     with_listener(quick(), |node| {
@@ -240,7 +240,7 @@ fn an_idle_connection_is_closed_later_than_a_slow_head() {
     });
 }
 
-/// Lengths too large to allocate, on a path that does not read the body.
+/// Announces lengths that are too large to allocate, on a path that does not read the body.
 #[test]
 fn announced_lengths_cost_nothing() {
     with_listener(Limits { linger: Duration::from_millis(50), ..patient() }, |node| {

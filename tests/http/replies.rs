@@ -1,4 +1,5 @@
-//! Responses are complete or visibly broken, are sent without delay, and allow no injection.
+//! Tests the responses of the HTTP listener. They are either complete or visibly broken, are sent
+//! without delay, and allow no header injection.
 
 use std::io::Read;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use super::support::{SOON, patient, quick, with_listener};
 const OLD: &str = "HTTP/1.0\r\n\r\n";
 const NEW: &str = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
 
-/// A backup that failed half way must not look like one that worked.
+/// A backup that failed half way must not look like a successful backup.
 #[test]
 fn a_reply_whose_source_fails_never_looks_complete() {
     with_listener(patient(), |node| {
@@ -58,7 +59,7 @@ fn whole_sources_arrive_whole_in_every_framing() {
     });
 }
 
-/// A large body is never held in memory, whatever the client says it prefers.
+/// A large body is never held in memory, even if the client does not accept chunked encoding.
 #[test]
 fn streams_are_not_buffered() {
     with_listener(patient(), |node| {
@@ -94,7 +95,7 @@ fn replies_of_any_size_come_at_once() {
                 assert_eq!(peer.read_reply().body.len(), size);
                 start.elapsed() < Duration::from_millis(20)
             };
-            // A delayed acknowledgement slows down every round, a busy machine only some.
+            // A delayed ACK would slow down every round, whereas a busy machine slows only some.
             let start = Instant::now();
             while (0..30).filter(|_| is_quick()).count() <= 10 {
                 assert!(start.elapsed() < SOON, "replies of {size} bytes are late");
@@ -103,7 +104,7 @@ fn replies_of_any_size_come_at_once() {
     });
 }
 
-/// A disconnect is detected, and a pipelining or waiting client is not mistaken for one.
+/// A disconnect is detected, and a pipelining or waiting client does not count as disconnected.
 #[test]
 fn a_client_that_left_is_seen_by_its_handler() {
     with_listener(patient(), |node| {
@@ -209,7 +210,6 @@ fn head_is_get_without_a_body() {
     });
 }
 
-/// The `Server` header names only this product.
 #[test]
 fn replies_name_us_and_no_library() {
     with_listener(patient(), |node| {

@@ -1,4 +1,4 @@
-//! Starting and stopping.
+//! Tests how the HTTP listener binds its address, starts its threads and shuts down.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use quorlite::http::{Count, Limits, Listener};
 
 use super::support::{Node, SOON, patient, take_turn, with_listener};
 
-/// Shutdown finishes active requests, closes idle connections and aborts hung ones.
+/// Shutdown finishes active requests and closes idle connections.
 #[test]
 fn a_shutdown_answers_what_is_in_flight() {
     let _turn = take_turn();
@@ -90,7 +90,8 @@ fn a_shutdown_under_load_loses_no_request_that_was_taken_up() {
     });
 }
 
-/// Reads a response. Returns whether the connection stays open, or `None` if it is truncated.
+/// Reads a response. Returns whether the connection stays open, or `None` if the response is
+/// truncated.
 fn read_one(peer: &mut super::support::Peer) -> Option<bool> {
     use std::io::Read;
     let mut bytes = Vec::new();
@@ -111,7 +112,7 @@ fn addresses_are_taken_in_every_form() {
     for address in ["localhost:0", "0.0.0.0:0", "127.0.0.1:0", "[::1]:0", ":0"] {
         let listener = match Listener::bind(address, Limits::default()) {
             Ok(listener) => listener,
-            // A machine without IPv6.
+            // The machine may not have IPv6.
             Err(_) if address == "[::1]:0" => continue,
             Err(error) => panic!("{address}: {error}"),
         };

@@ -1,4 +1,5 @@
-//! A listener with a small handler, a raw client, and the health check that ends each test.
+//! Helpers for the HTTP listener's tests: a listener with a small handler, a client that sends raw
+//! bytes, and the health check that ends each test.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -12,7 +13,8 @@ use quorlite::http::{Content, Count, Handler, Limits, Listener, Reply, Request, 
 /// A generous limit for operations that would take far longer, or hang, if broken.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
-/// Deadlines short enough for tests, long enough for a busy machine.
+/// Returns limits with deadlines that are short enough to wait for in a test, but long enough for a
+/// busy machine.
 pub(crate) fn quick() -> Limits {
     Limits {
         head_timeout: Duration::from_millis(700),
@@ -24,7 +26,7 @@ pub(crate) fn quick() -> Limits {
     }
 }
 
-/// Deadlines that never pass, for the tests that are not about deadlines.
+/// Returns limits with deadlines that never pass, for the tests that are not about deadlines.
 pub(crate) fn patient() -> Limits {
     let never = SOON * 6;
     Limits {
@@ -40,15 +42,15 @@ pub(crate) fn patient() -> Limits {
 /// The test handler, which routes by path.
 #[derive(Default)]
 pub(crate) struct Routes {
-    /// Requests for `/marker`, which only a smuggled request asks for.
+    /// The number of requests for `/marker`. Only smuggled requests use that path.
     pub(crate) markers: AtomicU64,
-    /// Bodies that were read to their end.
+    /// The number of request bodies that were read to their end.
     pub(crate) whole_bodies: AtomicU64,
     /// Milliseconds until `/watch` detected the disconnect.
     pub(crate) gone_after: AtomicU64,
-    /// Sources that were dropped.
+    /// The number of response body sources (`Source`) that were dropped.
     pub(crate) dropped: Arc<AtomicU64>,
-    /// Requests for `/hold` stay at work until this is set.
+    /// Requests for `/hold` block until this is set.
     is_released: AtomicBool,
 }
 
@@ -144,6 +146,7 @@ impl Routes {
     }
 }
 
+/// A response body that can fail or panic at a given offset.
 struct Source {
     left: u64,
     sent: u64,

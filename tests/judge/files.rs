@@ -1,4 +1,6 @@
-//! Makes the database file that a run starts from (SQLite: fileformat2.html, section 1.3).
+//! Creates the database file that a run of the differential test starts from, with a random
+//! encoding, page size and header. The header offsets are those of SQLite's `fileformat2.html`,
+//! section 1.3.
 
 use std::fs;
 use std::path::Path;
@@ -11,20 +13,20 @@ use super::plain::Plain;
 
 const ENCODINGS: [&str; 4] = ["UTF-8", "UTF-8", "UTF-16le", "UTF-16be"];
 
-/// Changes to a header that SQLite accepts, and may undo by itself.
+/// Changes to the file header that SQLite accepts, and may undo by itself.
 const AGES: [fn(&mut Vec<u8>); 6] = [
     |_| (),
     |file| file[18..20].copy_from_slice(&[2, 2]),
-    // SQLite before 3.7.0 has made the file.
+    // The file was created by SQLite before 3.7.0.
     |file| [28..32, 92..100].into_iter().for_each(|field| file[field].fill(0)),
-    // Such a version has written to a newer file, and has left the page count as it was.
+    // SQLite before 3.7.0 has written to a newer file, and has not updated the page count.
     |file| {
         file[28..32].copy_from_slice(&2_u32.to_be_bytes());
         file[27] ^= 1;
     },
     // `auto_vacuum` is FULL, but pages are free.
     |file| file[64..68].fill(0),
-    // A cache size is suggested, and space is set aside behind the last page.
+    // The header suggests a cache size, and space is preallocated after the last page.
     |file| {
         file[48..52].copy_from_slice(&50_u32.to_be_bytes());
         file.resize(file.len() + 65_536, 0);

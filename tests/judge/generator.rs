@@ -1,4 +1,4 @@
-//! Makes requests from the grammar.
+//! Generates the random requests of the differential test by expanding the rules in `grammar`.
 
 use quorlite::command::{Parameters, Statement, Value};
 
@@ -36,7 +36,7 @@ impl Generator {
         usize::try_from(self.random.below(bound as u64)).unwrap()
     }
 
-    /// The first schema, with some rows.
+    /// Returns the request that creates the initial schema and inserts some rows.
     pub(super) fn setup(&mut self) -> Request {
         let mut statements = self.statements(FIXED);
         for table in ["t0", "t1", "t2", "t3"] {
@@ -67,10 +67,12 @@ impl Generator {
         let is_search = self.has_virtual_tables && self.below(3) == 0;
         let text = if is_search { "{read_virtual}" } else { "{read}" };
         let statements = self.statements(text);
-        // Unlike a write, a query goes on after a failure in its transaction.
+        // Unlike a write, a query request continues after a failure in its transaction, so only
+        // single statements get a transaction.
         Request { transaction: statements.len() == 1 && self.below(4) == 0, statements }
     }
 
+    /// Expands every `{rule}` in `text`.
     pub(super) fn text(&mut self, mut text: &str) -> String {
         let mut made = String::new();
         while let Some((before, rest)) = text.split_once('{') {

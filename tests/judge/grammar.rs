@@ -1,10 +1,11 @@
-//! The SQL that the generator makes, as rules with alternatives.
+//! The grammar of the SQL that the differential test generates, as rules with alternatives.
 //!
-//! `{name}` stands for one alternative of that rule. `{T}` is the same table within a request's
-//! statement, and `{?name}` binds a value as a parameter. `;;` separates statements that are sent
-//! one by one. An alternative that is listed twice is twice as likely.
+//! `{name}` stands for one alternative of that rule. `{T}` is the same table throughout one
+//! expansion, and `{?name}` binds a value as a parameter. `;;` separates statements that are sent
+//! individually. An alternative that is listed twice is twice as likely.
 //!
-//! The values are few, so that they collide, and many statements fail at a later row.
+//! There are few distinct values, so that they collide and many statements fail after they have
+//! already changed some rows.
 
 #[rustfmt::skip]
 pub(super) const RULES: &[(&str, &[&str])] = &[
@@ -159,7 +160,8 @@ pub(super) const RULES: &[(&str, &[&str])] = &[
         "VACUUM", "PRAGMA incremental_vacuum({digit})",
         "PRAGMA page_size={page_size};; PRAGMA auto_vacuum={auto_vacuum};; VACUUM;; {statement}",
     ]),
-    // Only some seeds use the rules below, because no transaction is shared beside a virtual table.
+    // Only some seeds use the rules below, because requests never share a transaction in a database
+    // that has a virtual table.
     ("full_text", &[
         "fts5(b)", "fts5(b, tokenize=porter, prefix=2)", "fts5(b, content='')", "fts4(b)", "fts3(b)",
         "fts5(b, content='', columnsize=0)", "fts5(b, content='', contentless_delete=1)",
@@ -195,7 +197,7 @@ pub(super) const RULES: &[(&str, &[&str])] = &[
     ]),
 ];
 
-/// The tables that every database has. `turn` tells the order in which requests have run.
+/// The tables that every database has. `turn` records the order in which requests have run.
 pub(super) const FIXED: &str =
     "CREATE TABLE audit(what, value);; CREATE TABLE turn(n);; INSERT INTO turn VALUES(0)";
 

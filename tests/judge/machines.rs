@@ -1,4 +1,8 @@
-//! The state machines of a leader and a follower, without Raft and HTTP.
+//! Runs the differential test in-process, on the state machines of a leader and a follower, without
+//! Raft and HTTP.
+//!
+//! The leader runs the SQL in its draft (a copy-on-write overlay of the database). Both machines
+//! then apply the resulting entries, which hold the changed pages.
 
 use std::fs;
 use std::io::Read;
@@ -22,7 +26,8 @@ use super::generator::Request;
 use super::plain::Answer;
 use super::play::Subject;
 
-/// Requests in one entry. The leader drafts a round's further entries before it applies any.
+/// The most requests in one entry. The leader drafts a round's further entries before it applies
+/// any of them.
 const REQUESTS_PER_ENTRY: usize = 6;
 
 pub(super) struct Machines {
@@ -45,7 +50,8 @@ impl Machines {
         Self { machines, drafted: Vec::new(), folder }
     }
 
-    /// The leader applies the entries one by one, and the follower as many at once as it can.
+    /// Applies the drafted entries: one by one on the leader, and as many at a time as possible on
+    /// the follower.
     fn apply(&mut self) {
         let drafted = std::mem::take(&mut self.drafted);
         for (machine, at_once) in self.machines.iter_mut().zip([1, usize::MAX]) {

@@ -1,8 +1,9 @@
-//! Table rebuilds with `PRAGMA foreign_keys` at every position, on every route.
+//! Compares migrations that rebuild tables with plain SQLite, with `PRAGMA foreign_keys` at every
+//! position and on every route.
 //!
-//! Where the server adds no transaction, the rows must be those of plain SQLite. Where it adds one,
-//! SQLite can run the text as written, or inside BEGIN and COMMIT. No row may be lost that either
-//! run keeps.
+//! Where the server adds no transaction, the remaining rows must be those of plain SQLite. Where it
+//! adds a transaction, there are two references: SQLite running the text as written, and running it
+//! between BEGIN and COMMIT. No row may be lost that either reference keeps.
 
 use rusqlite::Connection;
 use serde_json::json;
@@ -21,7 +22,7 @@ const DELETE: &str = "DELETE FROM c";
 const CHILDREN: &str = "SELECT (SELECT count(up) FROM under_a), (SELECT count(up) FROM under_b),
                                (SELECT count(up) FROM under_c)";
 
-/// For each of the tables, 1 if its child still refers to it.
+/// For each of `TABLES`, 1 if the row in its child table still refers to it, and otherwise 0.
 type Children = [i64; 3];
 
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +54,7 @@ fn schema() -> String {
     TABLES.into_iter().zip(["SET NULL", "CASCADE", "CASCADE"]).map(pair).collect()
 }
 
-/// The statements of a migration. The name of a table stands for its rebuild.
+/// Expands a migration into statements. The name of a table stands for the rebuild of that table.
 fn statements(migration: &[&str]) -> Vec<String> {
     let expand = |step: &&str| {
         if !TABLES.contains(step) {
@@ -69,7 +70,7 @@ fn statements(migration: &[&str]) -> Vec<String> {
     migration.iter().flat_map(expand).collect()
 }
 
-/// The steps without the pragma, and with it at each position.
+/// Returns the steps with the pragma inserted at each position, and also without the pragma.
 fn with_pragma(steps: &[&'static str], pragma: &'static str) -> Vec<Vec<&'static str>> {
     let at = |place| [&steps[..place], &[pragma], &steps[place..]].concat();
     (0..steps.len()).map(at).chain([steps.to_vec()]).collect()
@@ -88,7 +89,7 @@ fn is_turned_off(migration: &[&str], step: &str) -> bool {
     before.filter(|it| [ON, OFF].contains(it)).last() == Some(&OFF)
 }
 
-/// The fewest and the most children that may stay.
+/// Returns the fewest and the most child rows that may remain.
 fn bounds(migration: &[&str], setting: &str, added: Added) -> [Children; 2] {
     let mut fewest = plain(migration, setting);
     if added == Added::None {
@@ -101,7 +102,7 @@ fn bounds(migration: &[&str], setting: &str, added: Added) -> [Children; 2] {
             let (before, inside) = wrapped.split_at(place);
             plain(&[before, &["BEGIN"], inside, &["COMMIT"]].concat(), setting)
         };
-        // For a DELETE, an ON at the start counts as if it stood before BEGIN.
+        // For a DELETE, an ON at the start counts as if it came before BEGIN.
         let first = migration.iter().take_while(|it| [ON, OFF].contains(it)).count();
         let ([a, b, c], later) = (begun_at(0), begun_at(first));
         let kept = [a.max(later[0]), b.max(later[1]), c.min(later[2])];
@@ -157,7 +158,8 @@ fn compare(routes: &[Route], added: Added, frames: &[&[&'static str]]) {
                     (0..3).all(|at| (fewest[at]..=most[at]).contains(&ours[at])),
                     "{route:?} {flag} {migration:?} leaves {ours:?}, not {fewest:?} to {most:?}"
                 );
-                // Only here does the pragma outlast its request.
+                // Only in these cases does the pragma outlast its request, so that it must be
+                // reset.
                 if added == Added::None && matches!(route, Route::Array(_) | Route::Text(_)) {
                     server.execute(&[setting]);
                 }

@@ -1,9 +1,13 @@
-//! The differential test: Quorlite and plain SQLite run the same requests.
+//! The differential test: Quorlite and plain SQLite run the same randomly generated requests, and
+//! every result and the final data must be equal.
 //!
-//! `grammar` and `generator` make the SQL from a seed, and `files` makes the first database.
-//! `plain` is the judge. `machines` is Quorlite within this process, where a seed repeats exactly.
-//! `servers` is a cluster of real processes. `play` compares every answer and the final data.
-//! `migrations` compares what `PRAGMA foreign_keys` does on each route.
+//! * `grammar` and `generator` generate the SQL from a seed, and `files` creates the initial
+//!   database.
+//! * `plain` is the reference implementation: plain SQLite.
+//! * `machines` runs Quorlite's state machines within this process, where a seed repeats exactly.
+//! * `servers` runs Quorlite as a cluster of real processes.
+//! * `runner` runs one seed on both sides and compares them.
+//! * `migrations` is a separate comparison of what `PRAGMA foreign_keys` does on each route.
 
 mod files;
 mod generator;
@@ -24,7 +28,8 @@ use crate::support::environment_number;
 use crate::support::golden::say;
 use crate::support::skipping::skip;
 
-/// Plays `JUDGE_SEEDS` seeds from `JUDGE_FIRST` on, and more until `JUDGE_MINUTES` have passed.
+/// Runs `JUDGE_SEEDS` seeds, starting at `JUDGE_FIRST`, and further seeds until `JUDGE_MINUTES`
+/// have passed.
 #[test]
 fn every_answer_is_that_of_plain_sqlite() {
     let first = environment_number("JUDGE_FIRST", 1);

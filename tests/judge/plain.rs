@@ -1,6 +1,7 @@
-//! The judge: plain SQLite with its default settings, and a new connection for each request.
+//! The reference implementation of the differential test: plain SQLite with its default settings,
+//! and a new connection for each request.
 //!
-//! Of Quorlite it uses only the types of statements and results.
+//! It shares only the types of statements and results with Quorlite.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +27,7 @@ impl Plain {
         Self { path: path.to_owned(), foreign_keys: false }
     }
 
-    /// A query runs on a connection that is read-only.
+    /// Runs a request on a new connection. For a query, the caller passes read-only `flags`.
     pub(super) fn run(&mut self, request: &Request, flags: OpenFlags) -> Answer {
         let connection = Connection::open_with_flags(&self.path, flags).unwrap();
         connection.pragma_update(None, "synchronous", "OFF").unwrap();
@@ -104,15 +105,16 @@ fn owned(value: ValueRef<'_>) -> Value {
     }
 }
 
-/// The kind of copy that is compared.
+/// The kind of backup that is compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Copy {
     File,
-    /// It keeps no page size, encoding or sample of an index.
+    /// An SQL dump, which does not preserve the page size, the encoding or the index samples in
+    /// `sqlite_stat4`.
     Dump,
 }
 
-/// Describes all that a user can see of a database, one row a line.
+/// Returns everything that a user can see of a database, as sorted lines with one row each.
 pub(super) fn contents(path: &Path, copy: Copy) -> Vec<String> {
     let connection = Connection::open(path).unwrap();
     let tables =

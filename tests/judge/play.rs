@@ -1,4 +1,8 @@
-//! Plays one seed on Quorlite and on plain SQLite, and panics at the first difference.
+//! Runs one seed of the differential test on Quorlite and on plain SQLite, and panics at the first
+//! difference.
+//!
+//! Both sides start from the same file and run rounds of random writes and reads. Then Quorlite's
+//! backups and dump are compared with the reference database, and are loaded again.
 
 use std::path::Path;
 use std::{fmt, fs};
@@ -16,20 +20,21 @@ const ROUNDS: usize = 30;
 const WRITES_AT_ONCE_MAX: usize = 10;
 const READS_A_ROUND: usize = 5;
 
-/// Quorlite, as the test drives it.
+/// The system under test: Quorlite, either in-process or as a cluster.
 pub(super) trait Subject {
     /// Replaces the database with a file, and turns foreign keys off.
     fn restore(&mut self, file: &[u8]);
-    /// Sends the requests at once. Returns them as they were sent, in the order of the log.
+    /// Sends the requests concurrently. Returns each request as it was sent with its results, in
+    /// the order of the log.
     fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)>;
     fn read(&mut self, request: &Request) -> Answer;
-    /// One backup of each node.
+    /// Returns one backup from each node.
     fn backups(&mut self) -> Vec<Vec<u8>>;
     fn dump(&mut self) -> String;
     fn load_sql(&mut self, sql: &str);
 }
 
-/// What has been compared.
+/// Counts what has been compared.
 #[derive(Default)]
 pub(super) struct Tally {
     seeds: u64,
@@ -41,7 +46,8 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// A generator whose statements all fail, or none, would prove little.
+    /// Asserts that some statements failed and most succeeded, because a run in which all or none
+    /// fail would test little.
     pub(super) fn assert_varied(&self) {
         let is_mixed = (self.statements / 50..self.statements / 2).contains(&self.errors);
         assert!(is_mixed && self.plans > 0 && self.rows > 0, "{self}");
@@ -65,7 +71,7 @@ struct SeedRun<'a> {
     tally: &'a mut Tally,
     generator: Generator,
     plain: Plain,
-    /// The judge's database. Scratch files lie beside it.
+    /// The database file of plain SQLite. Temporary files are created next to it.
     truth: &'a Path,
     /// The SQL so far, which `JUDGE_SHOW=1` prints after a failure.
     history: Vec<String>,
@@ -124,7 +130,8 @@ impl SeedRun<'_> {
         }
     }
 
-    /// Compares the backups and the dump, and what loading them gives.
+    /// Compares the backups and the dump with the reference database, both directly and after
+    /// loading them into Quorlite.
     fn copies(&mut self) {
         let (backups, dump) = (self.subject.backups(), self.subject.dump());
         for backup in &backups {
@@ -138,7 +145,7 @@ impl SeedRun<'_> {
         let truth = Connection::open(self.truth).unwrap();
         let encoding: String =
             truth.pragma_query_value(None, "encoding", |row| row.get(0)).unwrap();
-        // A load keeps the encoding, which decides what a blob is as text.
+        // Loading SQL keeps the database's encoding, which determines how a blob reads as text.
         let sql = format!("PRAGMA encoding='{encoding}'; CREATE TABLE t(a); DROP TABLE t");
         Connection::open(&empty).unwrap().execute_batch(&sql).unwrap();
         self.subject.restore(&fs::read(empty).unwrap());
@@ -184,11 +191,12 @@ impl Drop for SeedRun<'_> {
     }
 }
 
-/// Leaves out what is not SQLite's result.
+/// Removes the parts of a result that may legitimately differ between Quorlite and SQLite.
 fn essence(statement: &Statement, result: StatementResult, has_inserted: bool) -> StatementResult {
     let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
     match result {
-        // As in rqlite, a count that the request has not set is that of an earlier request.
+        // As in rqlite, a counter that this request has not set keeps the value from an earlier
+        // request.
         StatementResult::Written { last_insert_id, rows_affected } => {
             let counts = begins(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);
             StatementResult::Written {
@@ -198,14 +206,15 @@ fn essence(statement: &Statement, result: StatementResult, has_inserted: bool) -
         }
         StatementResult::Rows(mut rows) => {
             rows.declared.clear();
-            // Operands hold addresses in memory and the schema's version.
+            // The operands hold memory addresses and the schema version, so only opcodes are
+            // compared.
             if begins(&["EXPLAIN"]) && !begins(&["EXPLAIN QUERY PLAN"]) {
                 let opcodes = rows.values.iter().skip(1).step_by(rows.columns.len());
                 rows.values = opcodes.cloned().collect::<Vec<Value>>();
             }
             StatementResult::Rows(rows)
         }
-        // VACUUM gives its copy a random name.
+        // VACUUM gives its temporary database a random name.
         StatementResult::Failed(why) => StatementResult::Failed(
             why.split(' ')
                 .filter(|word| !word.starts_with("vacuum_"))

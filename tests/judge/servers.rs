@@ -1,4 +1,4 @@
-//! A cluster of real processes. Requests go to each node in turn.
+//! Runs the differential test on a cluster of real processes. Requests go to each node in turn.
 
 use quorlite::command::{Parameters, Statement, Value};
 use quorlite::db::outcome::{Rows, StatementResult};
@@ -11,7 +11,8 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::node::{ANSWER_MAX, Node};
 use crate::support::client::Client;
 
-/// Each write begins with this. Its result is the request's place in the log.
+/// Each write request begins with this statement, whose result is the request's position in the
+/// log.
 const TAKE_TURN: &str = "UPDATE turn SET n = n + 1 RETURNING n";
 
 pub(super) struct Servers {
@@ -54,7 +55,7 @@ impl Subject for Servers {
         done.sort_by_key(|(request, answer)| {
             let StatementResult::Rows(rows) = &answer[0] else { panic!("{request:?}: {answer:?}") };
             let Value::Integer(turn) = rows.values[0] else { panic!("{rows:?}") };
-            // A transaction that was rolled back has left its turn to the next request.
+            // A transaction that was rolled back has the same number as the request after it.
             (turn, !(request.transaction && has_failed(answer)))
         });
         done
@@ -84,8 +85,8 @@ fn send(node: &Node, route: &str, request: &Request) -> Answer {
     let transaction = if request.transaction { "&transaction" } else { "" };
     let target = format!("/db/{route}?exact&blob_array&timeout=2m{transaction}");
     let body: Json = request.statements.iter().map(encode).collect();
-    // The reference opens a connection for each request, and so does our own client. The counters
-    // that other clients share are compared with SQLite in `server::connection_state`.
+    // The reference opens a connection for each request, and Quorlite behaves the same way for its
+    // own client. `server::connection_state` tests the counters that other clients share.
     let headers = [("Content-Type", "application/json"), ("User-Agent", "quorlite/test")];
     let mut client = Client::connect_within(node.http, ANSWER_MAX).unwrap();
     let reply = client.request("POST", &target, &headers, body.to_string().as_bytes()).unwrap();

@@ -1,4 +1,9 @@
-//! What the threads `joining`, `ranking` and `restore` and the process do for a simulated node.
+//! Stand-ins for a node's background threads (`joining`, `ranking` and `restore`) and for the
+//! restart of its process.
+//!
+//! The simulation has only one thread, so the runs of `incidents` call `World::run_background` at
+//! each step to do one round of that work. This file also imitates the checks with which a real
+//! listener rejects requests from other clusters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,10 +25,11 @@ use crate::node::{Handle, ProcessHooks};
 use crate::os::lock;
 use crate::transport::{Inbox as _, Known};
 
-/// The backup of `-auto-restore`, and the first write of a cluster without one.
+/// The SQL that stands in for the backup of `-auto-restore`. In a cluster without that flag, it is
+/// the first write.
 pub(super) const TABLE: &str = "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n, b)";
 
-/// The state of those threads.
+/// The state of a node's background threads.
 #[derive(Default)]
 pub(super) struct Background {
     next: u64,
@@ -46,6 +52,8 @@ impl World {
         Some(self.nodes[at].running.as_ref()?.parts.handle.clone())
     }
 
+    /// Restarts node `at` if it has asked for that. Otherwise does one round of its background
+    /// work, if one is due.
     pub(super) fn run_background(&mut self, at: usize) {
         let Some(handle) = self.handle(at) else { return };
         self.enter(at);
@@ -66,7 +74,8 @@ impl World {
             flags.join.extend(join_state.recalled());
         }
         flags.join.extend(files::rejoins_at(&node.folder).expect("it can be read"));
-        // One attempt at a time, because nothing else happens during a call.
+        // Make only one attempt to join, because the rest of the simulation stands still during a
+        // call.
         let (leave_marker, (_, stop)) = (&LeaveMarker::read(&node.folder), bounded(0));
         let stop = &stop;
         let caller = &SimulatedCaller(Arc::clone(&self.call_network), at);
@@ -89,6 +98,7 @@ impl World {
         self.ask_for_rank(at, &handle);
     }
 
+    /// Delivers the node's next request for a peer's leadership priority, and hands it the reply.
     fn ask_for_rank(&mut self, at: usize, handle: &Handle) {
         let Ok(inquiry) = handle.inner.shared.rank_queue.1.try_recv() else { return };
         let place = self.nodes.iter().position(|node| node.address == inquiry.address);

@@ -1,4 +1,6 @@
-//! Backups: snapshots that stay pinned for a while, and are then compared with their entry's state.
+//! Backups in the node simulation. A node takes a snapshot and keeps it pinned (open) for a while
+//! as writes continue. The backup is then compared with the state that the nodes had after the same
+//! log entry.
 
 use std::io::Read as _;
 
@@ -12,10 +14,12 @@ use crate::db::snapshot::{self, Snapshot};
 use crate::node::messages::WriterOrder;
 use crate::raft::Index;
 
-/// Milliseconds that a snapshot stays pinned at most. Several transactions commit meanwhile.
+/// The longest time that a snapshot stays pinned, in milliseconds. Several transactions commit
+/// meanwhile.
 const PINNED_MAX: u64 = 1_000;
 
-/// The next backup waits a millisecond for this many bytes, so a large database costs little CPU.
+/// The next backup is delayed by one millisecond per this many bytes of the database, so that a
+/// large database costs little CPU time.
 const BYTES_PER_MILLISECOND: u64 = 500;
 
 pub(super) enum BackupState {
@@ -46,7 +50,8 @@ pub(super) fn read_all(mut pages: Pages) -> Vec<u8> {
 }
 
 impl World {
-    /// Begins, opens or finishes a node's backup.
+    /// Advances the backup of node `at` by one step: requests a snapshot, opens it, or reads and
+    /// checks it.
     pub(super) fn back_up(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let Some(running) = &mut node.running else { return };

@@ -1,4 +1,6 @@
-//! The calls between simulated nodes. They take no time, and a cut link fails them.
+//! Synchronous calls between simulated nodes, such as a request to join. Unlike Raft messages,
+//! calls take no simulated time: the caller runs the handler of the other node directly. A call
+//! fails if the link is cut in either direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,10 +19,12 @@ use crate::os::lock;
 use crate::raft::Index;
 use crate::transport::CallError;
 
+/// The state that the callers of all nodes share.
 #[derive(Default)]
 pub(super) struct CallNetwork {
     /// The index and the handle of each running node, by address.
     pub(super) nodes: Mutex<BTreeMap<String, (usize, Handle)>>,
+    /// The links that are cut, as pairs of node indexes.
     pub(super) cut: Mutex<BTreeSet<(usize, usize)>>,
     /// Every refusal that a node has sent.
     pub(super) refusals: Mutex<Vec<String>>,
@@ -53,7 +57,8 @@ impl PeerCaller for SimulatedCaller {
     }
 }
 
-/// A real node whose changes of members do not wait, because no other thread would commit them.
+/// Wraps a real node so that a membership change returns without waiting for its commit. The
+/// simulation has no other thread that could commit it.
 pub(super) struct NonBlockingHost(Neighbours, Handle);
 
 impl NonBlockingHost {

@@ -1,4 +1,5 @@
-//! Simulated clients that insert rows, restore one file repeatedly, and record the responses.
+//! Clients of the node simulation that insert rows and restore one file repeatedly. They record
+//! which rows were acknowledged, so that `invariants` can check that none is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,9 +56,11 @@ pub(super) struct Clients {
     replaced: Index,
     /// The file that is restored.
     file: Vec<u8>,
-    /// Rows per thousand that have several hundred kilobytes.
+    /// How many rows in a thousand are large, usually several hundred kilobytes.
     pub(super) large: u64,
+    /// The number of acknowledged rows.
     pub(super) rows: u64,
+    /// The number of acknowledged restores.
     pub(super) loads: u64,
 }
 
@@ -103,7 +106,7 @@ impl Clients {
         self.has_table
     }
 
-    /// Sends a request to `node` if it is the leader.
+    /// Sends a request to `node` if it is the leader. `loads` in a thousand requests are restores.
     pub(super) fn ask(&mut self, node: &mut Node, random: &mut Random, loads: u64) {
         let (at, life) = (node.place, node.life);
         let Some(running) = &mut node.running else { return };
@@ -165,7 +168,7 @@ impl Clients {
                 Ok(Ok(answer)) => {
                     let result = &answer.outcomes[0].result;
                     if let StatementResult::Failed(why) = result {
-                        // A large row on a disk that is nearly full: nothing of it was written.
+                        // A large row can fail on a nearly full disk. Nothing was written then.
                         assert_eq!(why, "database or disk is full", "row {id}");
                         return;
                     }
@@ -214,6 +217,8 @@ impl Clients {
         }
     }
 
+    /// Stops expecting the rows acknowledged up to `index`, because a restore may have replaced
+    /// them.
     fn replace(&mut self, index: Index) {
         self.replaced = self.replaced.max(index);
         self.acknowledged.retain(|_, row| *row > index);
@@ -234,7 +239,7 @@ pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) 
     answer
 }
 
-/// A database in WAL mode, as a backup of a node is.
+/// Builds the file that the clients restore. It is in WAL mode, like a backup of a node.
 fn make_file() -> Vec<u8> {
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
     let path = folder.path().join("file");

@@ -1,9 +1,10 @@
-//! Clients that change the cluster state, and its invariants. Only some runs have them.
+//! Simulated clients that change the cluster state (the replicated map of users, settings and
+//! locks). Only some runs of the node simulation have them. They check these invariants:
 //!
-//! * All nodes have the same state after the same entry, whatever was restored.
+//! * All nodes have the same cluster state after the same entry, regardless of restores.
 //! * An acknowledged setting is on every node that has applied its entry.
-//! * Of two changes at once, none overwrites the other.
-//! * No restart sets a node's settings back, and no entry for the archive holds them.
+//! * Of two concurrent changes, neither overwrites the other.
+//! * No restart reverts a node's settings, and no entry that goes to the archive contains them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,10 +21,11 @@ use crate::node::{Handle, WriteOptions};
 use crate::raft::{Index, NodeId};
 use crate::settings::{ClusterState, LOCK_KINDS, Record};
 
-/// Steps in a thousand in which a node is asked for changes.
+/// The chance per step, in thousandths, that the leader is asked for changes.
 const RATE: u64 = 25;
 
-/// It holds the number of users before it, so two with one number have missed each other.
+/// A user record that holds the number of users that existed before it. Two users with the same
+/// number reveal a change that was based on a stale state.
 #[derive(Serialize, Deserialize)]
 struct User(usize);
 
@@ -31,6 +33,7 @@ impl Record for User {
     const KIND: &'static str = "simulated";
 }
 
+/// A lock record that holds the time of its last renewal.
 #[derive(Serialize, Deserialize)]
 struct Renewal(u64);
 
@@ -44,7 +47,7 @@ pub(super) struct StateClients {
     waiting: Vec<(i64, AnswerReceiver)>,
     acknowledged: Vec<(i64, Index)>,
     states: BTreeMap<Index, Arc<ClusterState>>,
-    /// The applied index and the version of the settings that each node has last shown.
+    /// The applied index and the settings version last observed on each node.
     shown: BTreeMap<NodeId, (Index, u64)>,
 }
 
@@ -72,7 +75,7 @@ pub(super) fn add_user(handle: &Handle, id: i64) -> AnswerReceiver {
 }
 
 impl World {
-    /// Whether a node has the users from 1 to `last`, or this run has none.
+    /// Whether a node has the users from 1 to `last`. Always true in a run without these clients.
     pub(super) fn has_users(&self, handle: &Handle, last: i64) -> bool {
         let state = handle.cluster_state().get();
         self.state_clients.is_none()
@@ -108,7 +111,8 @@ impl World {
         let now = (applied, state.settings_version());
         let before = clients.shown.insert(handle.inner.own.id().clone(), now).unwrap_or_default();
         assert!(before.1 <= now.1, "node {at} has set its settings back: {before:?} to {now:?}");
-        // After a takeover, an index no longer names one entry.
+        // States cannot be compared by index after a takeover (a manual failover), because an index
+        // then no longer identifies one entry.
         if before == now || self.finds_peers {
             return;
         }

@@ -1,7 +1,9 @@
-//! Injects corruption: bad pages on any number of nodes, and bad logs, marks and identities.
+//! Injects corruption into the node simulation: bad pages on any number of nodes, and bad logs,
+//! checkpoint records and identity files.
 //!
-//! One copy of each page is spared, as in a backup. So is one copy of each entry, because only one
-//! log at a time is damaged.
+//! All damage must be repairable. An intact copy of each damaged page is therefore kept, as a
+//! backup would keep it. An intact copy of each entry remains because only one log is damaged at a
+//! time.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,10 +25,10 @@ const PAGE_BYTES: usize = 4096;
 /// The most pages that one fault damages.
 const PAGES_MAX: u64 = 8;
 
-/// Bytes that no sound page holds.
+/// Bytes that no intact page contains.
 const CORRUPT: &[u8] = b"<rotten>";
 
-/// The good copies that the nodes can reach.
+/// The intact copies of pages from which the nodes can repair themselves.
 #[derive(Default)]
 pub(super) struct SparePages {
     /// What each page held before it was damaged.
@@ -34,12 +36,13 @@ pub(super) struct SparePages {
     peers: Mutex<BTreeMap<usize, Weak<Readers>>>,
 }
 
-/// The node whose log was damaged last, and the entry that it must have again before the next.
+/// The node whose log was damaged last, and the highest log index at that time. The node must apply
+/// a later entry before another log may be damaged.
 pub(super) type LogLoss = Option<(usize, Index)>;
 
 impl SparePages {
-    /// Makes a node a source of pages, and gives it the others. Every other first answer is
-    /// garbled.
+    /// Makes node `at` a source of pages for the other nodes, and lets it fetch pages from them.
+    /// For half of the pages, the first response is garbled.
     pub(super) fn connect(self: &Arc<Self>, at: usize, readers: &Arc<Readers>) {
         lock(&self.peers).insert(at, Arc::downgrade(readers));
         let spares = Arc::clone(self);
@@ -61,10 +64,11 @@ impl SparePages {
         of_peer.or_else(|| lock(&self.pages).get(&(id.page, id.sum)).cloned())
     }
 
-    /// Gives a page a few bad bytes, a zeroed sector, an older version or another page's bytes.
+    /// Damages a random page with a few bad bytes, a zeroed sector, an older version of the page or
+    /// the content of another page.
     fn damage_page(&self, database: &Path, random: &mut Random) {
         let pages = fs::metadata(database).expect("it is there").len() / PAGE_BYTES as u64;
-        // The first pages are the ones that every request reads.
+        // Prefer the first pages, because every request reads them.
         let pages = if random.chance(500) { pages.min(PAGES_MAX) } else { pages };
         let (offset, other) = (random.below(pages), random.below(pages));
         let page = u32::try_from(offset + 1).expect("it is small");
@@ -89,19 +93,20 @@ impl SparePages {
 
 /// Asserts that a backup or a snapshot for a member has no damaged byte.
 pub(super) fn assert_intact(bytes: &[u8]) {
-    // The rows are long runs of one letter, so most bytes are passed over at once.
+    // The rows are long runs of one letter, so this search skips most bytes quickly.
     let is_corrupt =
         bytes.split(|byte| *byte == CORRUPT[0]).any(|it| it.starts_with(&CORRUPT[1..]));
     assert!(!is_corrupt, "a rotten page has left its node");
 }
 
+/// Writes `bytes` at `offset` without changing the file's modification time.
 fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
     let file = File::options().write(true).open(path).expect("it opens");
     let time = file.metadata().and_then(|found| found.modified()).expect("it has a time");
     file.write_all_at(bytes, offset).and_then(|()| file.set_modified(time)).expect("it is written");
 }
 
-/// Flips a bit before the zeros at a file's end.
+/// Flips a random bit of a file, except in its trailing zeros.
 fn flip(path: &Path, random: &mut Random) {
     let bytes = fs::read(path).unwrap_or_default();
     if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
@@ -125,7 +130,8 @@ fn damage_log(path: &Path, random: &mut Random) {
 }
 
 impl World {
-    /// Damages the files of a node. Only a start reads the small ones and the whole log.
+    /// Damages pages of a node's database. Sometimes also kills the node and damages its log and
+    /// one of its small files, because those are only read in full at startup.
     pub(super) fn corrupt(&mut self, at: usize) {
         if let Some(running) = &self.nodes[at].running
             && self.random.chance(200)
@@ -135,7 +141,7 @@ impl World {
             self.kill(at);
             let folder = self.nodes[at].folder.clone();
             if is_log_spared {
-                // A real node has recorded its cluster when it joined.
+                // Record the cluster id, as a real node does when it joins.
                 let own = IdentityFile::read(&folder).ok().flatten();
                 own.expect("it has run").bind(&cluster).expect("it is its cluster");
                 let files = fs::read_dir(folder.join("raft")).expect("it is there").flatten();
@@ -158,6 +164,7 @@ impl World {
         }
     }
 
+    /// Whether the node whose log was damaged last has recovered.
     fn has_all_logs(&self) -> bool {
         self.log_loss.is_none_or(|(at, last)| {
             self.nodes[at].running.as_ref().is_some_and(|it| it.parts.writer.applied() > last)

@@ -1,4 +1,9 @@
-//! Message delivery between simulated nodes.
+//! Delivers messages between simulated nodes, in place of the real transport.
+//!
+//! Each packet gets a random delay and may be dropped. As in the real transport, the sender of a
+//! failed request learns of the failure: immediately if the connection is refused, and otherwise
+//! after a timeout. An entry may refer to a detached body (a large payload that is stored outside
+//! the log), which is then transferred before the entry.
 
 use std::io::Write as _;
 
@@ -18,6 +23,7 @@ const APPEND_MAX: u64 = 8_000;
 const MESSAGE_MAX: u64 = 100;
 
 impl World {
+    /// Sends a request. A request that is hit by a fault is either dropped or delayed for long.
     pub(super) fn send(&mut self, mut flight: InFlight) {
         flight.due = self.now + self.random.between(0, 10);
         if self.random.chance(self.plan.drops) {
@@ -38,7 +44,8 @@ impl World {
         self.reply_after(from, to, packet, 0);
     }
 
-    /// Schedules a response to the incarnation of the node that sent the request.
+    /// Schedules a response for the node that sent the request. It is dropped if that node restarts
+    /// in the meantime.
     fn reply_after(&mut self, from: &Endpoint, to: &Endpoint, packet: Packet, after: u64) {
         let due = self.now + after + self.random.between(0, 10);
         let (from, to, back) = (from.clone(), to.id.clone(), Some(to.clone()));
@@ -64,7 +71,8 @@ impl World {
         self.receive(target, flight);
     }
 
-    /// Returns the node that receives this message, if any.
+    /// Returns the node that receives this message. If a request cannot be delivered, schedules the
+    /// failure for its sender and returns `None`.
     fn target_of(&mut self, flight: &InFlight) -> Option<usize> {
         if let Some(back) = &flight.back {
             let node = &self.nodes[back.place];

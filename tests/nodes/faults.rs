@@ -1,4 +1,5 @@
-//! Random faults and operator actions.
+//! Injects random faults and operator actions into the node simulation, at the rates of the run's
+//! `FaultPlan`.
 
 use super::node::{ELECTION, Node};
 use super::random::place;
@@ -6,7 +7,8 @@ use super::world::World;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::{ConsensusEvent, WriterOrder};
 
-/// How much more likely a deaf leader is at a COMMIT than a partition at any step.
+/// The chance that a leader stops receiving during a COMMIT, as a multiple of the chance of a
+/// partition at any step.
 const AMID_COMMIT: u64 = 100;
 
 impl World {
@@ -14,8 +16,9 @@ impl World {
         self.random.below(1_000_000) < in_a_million
     }
 
-    /// Delays all messages to a leader that has a COMMIT. Its entry gets out, and it cannot learn
-    /// the outcome. A cut link never does that, because it lets answers through.
+    /// Sometimes delays all messages to a leader that is about to run a COMMIT. The leader still
+    /// sends the entry, but cannot learn the outcome. A cut link never has that effect, because it
+    /// lets responses through.
     pub(super) fn disturb_commit(&mut self, at: usize) {
         if self.now < self.plan.length && self.happens(self.plan.partitions * AMID_COMMIT) {
             self.nodes[at].deaf_until = self.now + self.random.between(1, 5 * ELECTION);
@@ -23,7 +26,8 @@ impl World {
         }
     }
 
-    /// Whether it is committed that every node votes with its present disk, and one may be lost.
+    /// Whether the cluster can survive the loss of one disk. That needs at least three nodes, all
+    /// running, and a committed membership in which each votes with its present disk.
     pub(super) fn can_spare_disk(&self) -> bool {
         let ids: Vec<_> = self.nodes.iter().filter_map(Node::endpoint).map(|it| it.id).collect();
         let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());

@@ -1,12 +1,15 @@
-//! Runs in which nodes find their cluster by themselves, and people replace and copy their disks.
+//! Runs of the node simulation that test which cluster a node belongs to. The nodes find their
+//! cluster by themselves, while an operator replaces and copies disks and orders takeovers (manual
+//! failovers in which one node becomes a new cluster).
 //!
-//! One incident follows another, amid kills, cut links and lost messages. The operator does only
-//! what the messages advise. The invariants:
+//! One incident follows another, with kills, cut links and lost messages in between. To recover,
+//! the simulated operator does only what the nodes' messages advise. The invariants are:
 //!
 //! * A node without its data answers no read.
-//! * Two clusters do not both serve once their nodes have reached each other for a while.
-//! * An empty node serves nothing by then, because a former peer claims it.
-//! * No refusal advises removing data, and no node gives up what a client has written.
+//! * Two clusters do not both serve once their nodes have been able to reach each other for a
+//!   while.
+//! * By then an empty node serves nothing either, because a former peer has claimed it as a member.
+//! * No error advises removing data, and no node discards what a client has written.
 //! * Afterwards there is one cluster again, and each node has every row and every user.
 
 use std::collections::BTreeSet;
@@ -26,7 +29,7 @@ use crate::node::joining::calls::JoinHost as _;
 use crate::node::{Handle, RecoveryCommand, forget};
 use crate::os::{self, lock};
 
-/// Milliseconds of whole links after which the nodes must have noticed each other.
+/// Milliseconds without cut links after which the nodes must have noticed each other.
 const NOTICE_MAX: u64 = 12 * ELECTION;
 
 /// How often the operator follows the advice before the run fails.
@@ -36,7 +39,8 @@ const ROUNDS_MAX: usize = 12;
 const FAULT_RATE: u64 = 700;
 
 impl World {
-    /// The last node is a spare machine, which is off unless an incident needs it.
+    /// Runs `count` random incidents, and writes one row before each. The last node is a spare
+    /// machine, which is off unless an incident needs it.
     pub(super) fn run_incidents(&mut self, count: usize) {
         self.set_up_machines();
         let mut rows = 0;
@@ -64,6 +68,7 @@ impl World {
         self.follow_advice(rows);
     }
 
+    /// Returns the number of machines without the spare, which is also the spare's index.
     fn machines(&self) -> usize {
         self.nodes.len() - 1
     }
@@ -129,7 +134,8 @@ impl World {
         self.nodes[at].empty_disk();
     }
 
-    /// An image has booted once without flags, and the machine gets its own flags later.
+    /// Simulates a machine that boots from a fresh disk image without flags, and gets its proper
+    /// flags later.
     fn flash_image(&mut self, at: usize) {
         self.count("images");
         self.stop(at);
@@ -170,7 +176,8 @@ impl World {
         self.nodes[spare].empty_disk();
     }
 
-    /// Starts the spare machine, which must refuse with these `words`.
+    /// Starts the spare machine, and asserts that it fails with an error that contains `words`.
+    /// Panics with `otherwise` if it starts.
     fn expect_refusal(&mut self, words: &str, otherwise: &str) {
         let spare = self.machines();
         self.enter(spare);
@@ -179,7 +186,8 @@ impl World {
         lock(&self.call_network.refusals).push(why);
     }
 
-    /// The operator takes the others for dead, and they go on if they are a majority.
+    /// Cuts off node `at` and orders a takeover there, as an operator would who believes that the
+    /// other nodes are dead. Those nodes continue if they are a majority.
     fn take_over_behind_cut(&mut self, at: usize) {
         self.cut_off(at);
         self.pass(2 * ELECTION, false);
@@ -187,7 +195,8 @@ impl World {
         self.pass(6 * ELECTION, false);
     }
 
-    /// The next start checks the order, and drops one that is not allowed.
+    /// Stops the node and writes a takeover request to its directory. The next start checks the
+    /// request, and drops it if it is not allowed.
     fn order_takeover(&mut self, at: usize) {
         self.count("takeovers ordered");
         self.stop(at);
@@ -265,7 +274,8 @@ impl World {
         panic!("not one cluster with {rows} rows: {}", self.describe());
     }
 
-    /// A replica is not recalled, because it would return as a voter.
+    /// Restarts node 0 with `-join`. This is needed if it was a read replica, because the cluster
+    /// does not call a replica back: it would return as a voter.
     fn give_join_to_first(&mut self) {
         self.count("replicas restarted with -join");
         self.stop(0);
@@ -291,7 +301,9 @@ impl World {
         handles.len() == self.machines() && handles.iter().all(|(_, handle)| is_well(handle))
     }
 
-    /// A new cluster of one cannot know at once that it is a mistake.
+    /// Asserts that no node answers reads without its data, and that no error advises removing
+    /// data. A new single-node cluster is exempt from the first check, because it cannot know
+    /// immediately that it was started by mistake.
     fn check_reads(&self) {
         for (at, handle) in self.handles() {
             let is_excused =

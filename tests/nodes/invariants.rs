@@ -1,9 +1,9 @@
-//! Cluster invariants, checked after every step of a writer.
+//! The invariants of the node simulation, which are checked after every step of a writer.
 //!
 //! * Entries are applied in order. The database itself enforces this.
 //! * All nodes have the same state at the same index, also across restarts.
 //! * An acknowledged row is on every node that has applied its entry.
-//! * The accounts keep their sum, on every node and in every backup.
+//! * The balances in the table `accounts` sum to zero, on every node and in every backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -20,15 +20,19 @@ use crate::raft::Index;
 /// Number of indexes whose state is remembered.
 const REMEMBERED: usize = 20_000;
 
-/// Count of rows, their sizes, a sum that depends on which row has which size, and the list's hash.
+/// A summary of a database: the number of rows, their total size, a sum that depends on which row
+/// has which size, and the hash of the list to which transactions append.
 type Fingerprint = ((i64, i64, i64), u64);
 
 /// The invariant checker and the states it has observed.
 #[derive(Default)]
 pub(super) struct Invariants {
+    /// The state after each entry, and the node on which it was first seen.
     states: BTreeMap<Index, (Fingerprint, usize)>,
+    /// The database path of each node, and a connection to it.
     open: BTreeMap<usize, (PathBuf, Connection)>,
-    /// Number of comparisons with the state of another node or incarnation.
+    /// The number of comparisons with the state of another node, or of the same node before a
+    /// restart.
     pub(super) compared: u64,
     pub(super) serial: SerialChecker,
 }
@@ -39,7 +43,8 @@ impl Invariants {
         self.open.remove(&place);
     }
 
-    /// Checks a node's state after a step of its writer. `before` was its file before that step.
+    /// Checks a node's state after a step of its writer. `before` is the path that its database had
+    /// before that step.
     pub(super) fn check(&mut self, node: &Node, before: &Path) {
         let Some(running) = &node.running else { return };
         let applied = running.parts.writer.applied();
@@ -104,7 +109,8 @@ impl Invariants {
     }
 }
 
-/// Returns the state and the list of a database, and checks the sum of its accounts.
+/// Returns the fingerprint of a database and its list (see `serializability`), and checks the sum
+/// of its accounts.
 pub(super) fn state_of(connection: &Connection) -> (Fingerprint, String) {
     let sql = "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
     // The tables may not exist yet.

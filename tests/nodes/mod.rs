@@ -1,14 +1,19 @@
-//! A seeded, single-threaded simulation of whole nodes. Consensus, writer, log, checkpoints and
-//! SQLite files are real. The clock, network and machines are simulated.
+//! A seeded, single-threaded simulation of whole nodes. It tests how consensus, the writer, the
+//! log, checkpoints and the SQLite files work together under faults. Those parts are the real code,
+//! while the clock, the network and the machines are simulated. The directory is compiled as a test
+//! module of `node`, so that it can use private items.
 //!
-//! A node's threads take turns in random order. Nodes crash between turns or during a write and
+//! A node's threads take turns in random order. Nodes crash between turns or during a write, and
 //! restart from their files. Meanwhile clients insert rows, run transactions, take backups and
-//! restore one file repeatedly. `invariants` checks the invariants after each writer turn, and
-//! `serializability` checks each answer of a transaction. At the end all faults stop. The nodes
-//! must then converge, and every client must get its answer.
+//! restore one file repeatedly. `invariants` checks the invariants after each turn of a writer, and
+//! `serializability` checks each response to a transaction. At the end all faults stop. The nodes
+//! must then converge, and every client must get its response.
 //!
-//! The runs of `incidents` have other faults and invariants: they are about which cluster a node is
-//! in.
+//! The runs of `incidents` have other faults and invariants, because they test which cluster a node
+//! belongs to.
+//!
+//! Start reading at `runs`, which has the tests, and `world`, which has the main loop. Times are
+//! simulated milliseconds. A parameter called `at` is the index of a node in `World::nodes`.
 
 mod background;
 mod backups;

@@ -1,4 +1,8 @@
-//! Messages in the simulated network.
+//! The packets of the simulated network, and each node's queue of outgoing items.
+//!
+//! `SimulatedLinks` replaces the real transport behind the `Outbound` trait, and only queues what
+//! the node wants to send. `Node::flush_outbox` turns the queued items into packets, and `delivery`
+//! delivers them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -18,14 +22,15 @@ pub(super) enum OutboxItem {
     Probe,
 }
 
-/// A node's outbox.
+/// What a node has queued for its peers.
 #[derive(Default)]
 pub(super) struct SimulatedOutbox {
     pub(super) peers: Vec<(NodeId, String)>,
     pub(super) waiting: Vec<(NodeId, OutboxItem)>,
     /// Peers with an append in flight.
     pub(super) appends_out: BTreeSet<NodeId>,
-    /// Bodies that are resent until the peer has stored them.
+    /// Detached bodies (large payloads stored outside the log) that are resent until the peer has
+    /// stored them, by peer and SHA-256.
     pub(super) bodies: BTreeSet<(NodeId, String)>,
 }
 
@@ -140,10 +145,12 @@ impl Outbound for SimulatedLinks {
     fn stop(&mut self) {}
 }
 
-/// A sender: its node id, index in the simulation and incarnation.
+/// Identifies one run of a node, so that a response does not reach a node that has restarted since
+/// the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub(super) id: NodeId,
+    /// The node's index in `World::nodes`.
     pub(super) place: usize,
     pub(super) life: u64,
 }
@@ -173,6 +180,7 @@ pub(super) enum Packet {
     Body {
         sha256: String,
         bytes: Arc<[u8]>,
+        /// The append that needs this body, and is delivered after it.
         before: Option<Box<Packet>>,
     },
     /// Completes a message or append request, with or without a response.
@@ -184,7 +192,9 @@ pub(super) enum Packet {
     BodyLost(String),
     Probe,
     SnapshotTaken(EntryId),
+    /// Informs the sender of a request that the entry with this index removed it from the cluster.
     Removed(Index),
+    /// Informs the sender of a request that the request has failed.
     Lost {
         is_append: bool,
         is_snapshot: bool,

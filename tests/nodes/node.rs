@@ -1,4 +1,8 @@
-//! One node: its files, and its parts while it runs.
+//! One simulated node: its files, and the real consensus and writer parts while it runs.
+//!
+//! A kill is simulated by copying the data directory, either between two turns or in the middle of
+//! a write. The next start uses the copy, so whatever the old parts write afterwards or while they
+//! are dropped has no effect.
 
 use std::cell::Cell;
 use std::fs;
@@ -35,7 +39,7 @@ use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
 /// Milliseconds without a leader after which a node campaigns.
 pub(super) const ELECTION: u64 = 1_000;
 
-/// An address for `-join` in runs that admit the nodes themselves.
+/// A placeholder for `-join` in runs where the simulation itself adds the nodes to the cluster.
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
@@ -49,7 +53,7 @@ pub(super) struct WaitingPeer {
     pub(super) is_append: bool,
 }
 
-/// The parts of a node that runs.
+/// The parts of a running node.
 pub(super) struct RunningNode {
     pub(super) parts: NodeParts,
     pub(super) inbox: Arc<PeerInbox>,
@@ -75,21 +79,21 @@ pub(super) struct Node {
     pub(super) address: String,
     pub(super) folder: PathBuf,
     pub(super) home: TempDir,
-    /// The incarnation number, incremented at each start.
+    /// The number of times that the node has started.
     pub(super) life: u64,
     pub(super) running: Option<RunningNode>,
-    /// Seconds by which its clock is off.
+    /// Seconds by which the node's clock is ahead.
     pub(super) clock_offset: u64,
     pub(super) free_bytes: u64,
     pub(super) paused_until: u64,
-    /// It runs and sends, and gets no message before this time.
+    /// Until this time the node receives no messages, although it runs and sends.
     pub(super) deaf_until: u64,
     /// Maximum duration of a sync in milliseconds.
     pub(super) sync_time: u64,
     pub(super) id: String,
     pub(super) flags: ClusterSettings,
     pub(super) priority: Option<u32>,
-    /// It has `-auto-restore`.
+    /// Whether the node has `-auto-restore`.
     pub(super) has_backup: bool,
     pub(super) is_restoring: bool,
     call_network: Arc<CallNetwork>,
@@ -216,7 +220,7 @@ impl Node {
         self.folder = next;
     }
 
-    /// Gives a node that is down an empty disk, and `-join`.
+    /// Gives a stopped node an empty disk and the flag `-join`.
     pub(super) fn wipe(&mut self) {
         self.empty_disk();
         self.flags.join = vec![ANY_NODE.to_owned()];
@@ -227,7 +231,8 @@ impl Node {
         self.is_restoring = self.has_backup;
     }
 
-    /// Runs one turn of the writer. Returns true if the node was killed during a write.
+    /// Runs one turn of the writer. With `kill_after`, copies the files after that many writes.
+    /// Returns true if that happened, in which case the caller must kill the node.
     pub(super) fn writer_turn(&mut self, kill_after: Option<u64>) -> bool {
         let (from, to) = (self.folder.clone(), self.next_folder());
         let running = self.running.as_mut().expect("it runs");
@@ -246,7 +251,8 @@ impl Node {
         kill_after.is_some() && left.get() == 0
     }
 
-    /// Sends the outbox items that `takes` selects, as the link threads would.
+    /// Turns outbox items into packets, as the link threads would. An item stays queued if
+    /// `should_send` returns false.
     pub(super) fn flush_outbox(
         &mut self,
         now: u64,

@@ -1,4 +1,4 @@
-//! The faults and fault rates of a run, derived from its seed.
+//! The faults and fault rates of one run of the node simulation, derived from its seed.
 
 use super::random::{Random, place};
 
@@ -17,16 +17,20 @@ pub(super) struct FaultPlan {
     pub(super) drops: u64,
     pub(super) slow_disks: u64,
     pub(super) full_disks: u64,
+    /// Long statements that keep the writer busy.
     pub(super) statements: u64,
     pub(super) checkpoints: u64,
+    /// Leadership transfers.
     pub(super) transfers: u64,
     pub(super) removals: u64,
-    /// Only for runs without removals, because the two together can cost the majority for good.
+    /// Only for runs without removals, because the two together can destroy the majority
+    /// permanently.
     pub(super) lost_disks: u64,
-    /// Like `lost_disks`.
+    /// Also only for runs without removals.
     pub(super) corruption: u64,
-    /// Per thousand requests.
+    /// Restores per thousand requests.
     pub(super) loads: u64,
+    /// Large rows per thousand rows.
     pub(super) large: u64,
 }
 

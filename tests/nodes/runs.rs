@@ -1,4 +1,6 @@
-//! Runs of many seeds.
+//! The tests of the node simulation, each of which runs several seeds. The range in which a seed
+//! lies selects the kind of run, so that the seed alone reproduces a failure of `run`. Other tests
+//! inject known bugs and require the simulation to find them.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,26 +16,28 @@ const SEEDS: u64 = 6;
 /// Simulated milliseconds with faults for each seed in `cargo test`.
 const SHORT_LENGTH: u64 = 4_000;
 
-/// The disks lie in the runs of this seed and the later ones, in every second of them.
+/// From this seed on, runs with an even seed have disk corruption.
 const ROTTEN_FROM: u64 = 1_000;
 
-/// Faults of the disks in a million steps.
+/// Disk corruptions per million steps.
 const ROT: u64 = 8_000;
 
-/// The runs of as many seeds from this one on are those of `incidents`, and every fourth later one.
+/// Seeds from this value up to twice this value run `incidents`, and so does every fourth seed
+/// after that.
 const MISHAPS_FROM: u64 = 100_000;
 
-/// The cluster state changes from this seed on, and in every second block of as many seeds.
+/// Seeds form blocks of this size, and the runs of every second block change the cluster state.
 const STATE_FROM: u64 = 50_000;
 
-/// Mishaps in such a run.
+/// The number of incidents in a run of `incidents`.
 const MISHAPS: usize = 5;
 
 /// Runs a seed. Returns the simulated milliseconds and event counts, or the failure.
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed);
-        // A run of `scripts/simulate` stays within one block.
+        // A run of `scripts/simulate` stays within one block, so high seeds also mix in changes of
+        // the cluster state.
         let is_mixed_in = seed >= 2 * MISHAPS_FROM && seed.is_multiple_of(3);
         if (seed / STATE_FROM) % 2 == 1 || is_mixed_in {
             world.state_clients = Some(StateClients::default());
@@ -75,14 +79,15 @@ fn run_many(first: u64, count: u64, time: Duration) {
     println!("{total:#?}");
 }
 
-/// Seeds tried per planted bug, starting at one that is known to find it.
+/// Seeds tried per injected bug, starting at one that is known to find it.
 const SEEDS_MAX: u64 = 20;
 
 /// Shows that the simulation can detect bugs at all.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_is_found() {
-    // The words name the check, so that a failure with another cause does not count.
+    // The expected message identifies the check, so that a failure with another cause does not
+    // count.
     for (flaw, first, words) in [
         (InjectedBug::AcknowledgesVoidEntry, 1, "was acknowledged"),
         (InjectedBug::UsedFileStaysBody, 1, "would change a loaded file"),
@@ -127,7 +132,7 @@ fn every_planted_mistake_about_settings_is_found() {
     }
 }
 
-/// `SIMULATE_SETTINGS` asks for more seeds.
+/// `SIMULATE_SETTINGS` sets the number of seeds.
 #[test]
 fn whole_nodes_keep_their_settings() {
     let seeds = setting("SIMULATE_SETTINGS").unwrap_or(SEEDS / 2);
@@ -146,7 +151,7 @@ fn whole_nodes_keep_their_settings() {
     run_many(MISHAPS_FROM + STATE_FROM, seeds / 3, Duration::ZERO);
 }
 
-/// `SIMULATE_MISHAPS` asks for more seeds.
+/// `SIMULATE_MISHAPS` sets the number of seeds.
 #[test]
 fn whole_nodes_end_up_in_one_cluster() {
     run_many(MISHAPS_FROM, setting("SIMULATE_MISHAPS").unwrap_or(SEEDS / 2), Duration::ZERO);
@@ -175,7 +180,7 @@ fn whole_nodes_lose_nothing_and_hold_the_same() {
     }
 }
 
-/// `SIMULATE_JOINING` asks for more seeds.
+/// `SIMULATE_JOINING` sets the number of seeds.
 #[test]
 fn whole_nodes_lose_nothing_with_a_disk() {
     let mut lost = 0;
@@ -194,7 +199,7 @@ fn whole_nodes_lose_nothing_with_a_disk() {
     assert!(lost > 0, "no disk was lost");
 }
 
-/// `SIMULATE_ROT` asks for more seeds.
+/// `SIMULATE_ROT` sets the number of seeds.
 #[test]
 fn whole_nodes_lose_nothing_to_disks_that_lie() {
     let mut counts = BTreeMap::<&str, u64>::new();

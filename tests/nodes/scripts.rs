@@ -1,9 +1,10 @@
-//! The statements of random transactions.
+//! Generates the statements of random transactions, which the clients in `transactions` run and
+//! `serializability` checks.
 
 use super::random::Random;
 use super::serializability::{READ, item};
 
-/// What a statement means for its client's record.
+/// How a successful statement changes the client's `TransactionRecord`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     Read,
@@ -27,14 +28,16 @@ const FORMS: [(&str, &str); 6] = [
     ("BEGIN READONLY", "COMMIT"),
 ];
 
-/// Enough for changes that travel apart from their entry.
+/// The largest blob that a transaction writes. It is large enough that the changed pages are
+/// replicated separately from their log entry.
 const BALLAST_BYTES_MAX: u64 = 3 << 20;
 
 pub(super) fn rollback() -> (Effect, String) {
     (Effect::Rollback, "ROLLBACK".to_owned())
 }
 
-/// Draws a transaction, or a read outside of one. `large` is as in the plan.
+/// Generates a random transaction, or a single read outside a transaction. `large` is
+/// `FaultPlan::large`.
 pub(super) fn draw(id: u64, random: &mut Random, large: u64) -> Script {
     let read = || (Effect::Read, READ.to_owned());
     if random.chance(200) {
@@ -62,7 +65,8 @@ pub(super) fn draw(id: u64, random: &mut Random, large: u64) -> Script {
     script
 }
 
-/// Adds an append, and mostly a transfer. The item tells whether the transfer is there.
+/// Adds an append to the list, usually a transfer between two accounts, and rarely a large blob.
+/// The appended item shows whether the transfer has committed.
 fn write(script: &mut Script, id: u64, random: &mut Random, large: u64) {
     let item = item(id, script.len());
     let sql = format!("UPDATE list SET items = items || '{item}'");

@@ -1,14 +1,18 @@
-//! Checks what transactions report against the states that the nodes have applied.
+//! Checks that the transactions of the node simulation are serializable, by comparing what their
+//! clients saw with the states that the nodes have applied.
 //!
-//! Every transaction reads one list and appends items of its own to it. So the list spells out the
-//! serial order, and each read names the state that it has seen. A restore empties the list.
+//! Transactions read one shared list and append unique items to it. The list therefore records the
+//! serial order, and each read identifies the state that it saw. For example, the list
+//! `1.2 3.1 3.4` shows that transaction 1 committed one item and transaction 3 then committed two.
+//! If transaction 3 has read the list, it must have seen `1.2`, followed only by its own items. A
+//! restore empties the list.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::raft::Index;
 
-/// The tables of transactions. The restored file has them in the same first state.
+/// The tables that transactions use. The restored file has them in the same initial state.
 pub(super) const TABLES: [&str; 3] = [
     "CREATE TABLE IF NOT EXISTS accounts AS SELECT column1 AS id, 0 AS balance \
      FROM (VALUES (0), (1), (2))",
@@ -19,11 +23,11 @@ pub(super) const TABLES: [&str; 3] = [
 /// Returns the list, and the sum of the accounts, which is always 0.
 pub(super) const READ: &str = "SELECT items, (SELECT sum(balance) FROM accounts) FROM list";
 
-/// What a client was told.
+/// The outcome of a transaction, as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TransactionOutcome {
     Committed,
-    /// It was rolled back or lost, or its client has never sent COMMIT.
+    /// The transaction was rolled back or lost, or its client never sent COMMIT.
     Absent,
     Unknown,
 }
@@ -32,38 +36,41 @@ pub(super) enum TransactionOutcome {
 #[derive(Debug, Default)]
 pub(super) struct TransactionRecord {
     pub(super) id: u64,
-    /// The position of the newest state when it began.
+    /// The position in `SerialChecker::states` of the newest state when the transaction began.
     began: usize,
-    /// As in `SerialChecker`, when it began.
+    /// The value of `SerialChecker::acknowledged` when the transaction began.
     acknowledged: (usize, usize),
-    /// Whether the only member has served it. A node that was just removed may be ahead of that.
+    /// Whether the only member of a cluster served the transaction. A node that was just removed
+    /// may be ahead of that member.
     pub(super) is_on_lone_node: bool,
-    /// The list that it has read, without its own items.
+    /// The list that the transaction has read, without its own items.
     read: Option<String>,
-    /// The items that it has appended and not taken back.
+    /// The items that the transaction has appended and not rolled back.
     pub(super) own: String,
-    /// The entry that its last answer has waited for, or 0.
+    /// The log entry that the last response waited for, or 0.
     pub(super) entry: Index,
-    /// Whether it has asked for the right to write. A deposed leader may then show it an old state.
+    /// Whether the transaction has requested write access, and so moved into the draft (the
+    /// leader's overlay for uncommitted writes). A deposed leader may then show it a stale state.
     pub(super) is_in_draft: bool,
 }
 
 /// Where a transaction is in the serial order.
 struct SerialPosition {
-    /// The first state that holds it.
+    /// The position of the first state that contains the transaction.
     state: usize,
-    /// Its items in that state's list.
+    /// The byte range of the transaction's items in that state's list.
     items: Range<usize>,
 }
 
 #[derive(Default)]
 pub(super) struct SerialChecker {
-    /// Each list that was the newest in the cluster, the oldest first.
+    /// Every version of the list that was at some time the newest in the cluster, oldest first.
     states: Vec<String>,
     applied: Index,
     /// The position of the state with the last acknowledged transaction, and the end of its items.
     acknowledged: (usize, usize),
-    /// Entries that were applied in one turn with a new file. A restore may have erased them.
+    /// Entries that were applied in the same turn in which the database file was replaced. A
+    /// restore may have erased their effect before it could be observed.
     unseen: Vec<Range<Index>>,
     positions: BTreeMap<u64, SerialPosition>,
     ended: BTreeMap<u64, (TransactionRecord, TransactionOutcome)>,
@@ -80,14 +87,15 @@ impl SerialChecker {
         TransactionRecord { id, began, acknowledged, ..TransactionRecord::default() }
     }
 
-    /// Takes in a node's list after a turn of its writer. A new file is a restore or a snapshot.
+    /// Records a node's list after a turn of its writer. `has_new_file` means that a restore or a
+    /// snapshot has replaced the database file.
     pub(super) fn observe(&mut self, applied: Index, list: String, has_new_file: bool) {
         if applied <= self.applied {
             return;
         }
         let entries = std::mem::replace(&mut self.applied, applied) + 1..applied;
         let last = self.states.last().map_or("", String::as_str);
-        // No item comes twice, so a list that goes on was not emptied.
+        // Items are unique, so a list that extends the previous one was not emptied.
         let before = if has_new_file && !list.starts_with(last) { "" } else { last };
         assert!(list.starts_with(before), "entry {applied} turns [{before}] into [{list}]");
         let (state, mut end) = (self.states.len(), before.len());
@@ -108,7 +116,7 @@ impl SerialChecker {
         ids.into_iter().for_each(|id| self.check_transaction(id));
     }
 
-    /// Checks a list at the moment when a client gets it.
+    /// Checks a list when a client receives it.
     pub(super) fn read(&self, record: &mut TransactionRecord, list: &str) {
         let TransactionRecord { id, own, .. } = &*record;
         let Some(others) = list.strip_suffix(own.as_str()) else {
@@ -128,6 +136,7 @@ impl SerialChecker {
         }
     }
 
+    /// Asserts that the transaction has not read a state from before it began.
     fn check_fresh(&self, record: &TransactionRecord) {
         let TransactionRecord { id, read: Some(list), began, .. } = record else { return };
         let (state, end) = record.acknowledged;
@@ -156,7 +165,7 @@ impl SerialChecker {
         self.unseen.iter().any(|entries| entries.contains(&record.entry))
     }
 
-    /// Checks a transaction at the moment when its client learns the outcome.
+    /// Checks a transaction when its client learns the outcome.
     pub(super) fn end(&mut self, record: TransactionRecord, outcome: TransactionOutcome) {
         let id = record.id;
         if outcome == TransactionOutcome::Committed {

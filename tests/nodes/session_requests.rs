@@ -1,4 +1,6 @@
-//! One request of a session. It does what `Handle::run_steps` does, and polls where that waits.
+//! Runs one request of a session in the node simulation. `PolledRequest` does what
+//! `Handle::run_steps` does, but polls where that function blocks, because the simulation has only
+//! one thread.
 
 use std::sync::Arc;
 
@@ -22,13 +24,14 @@ enum Wait {
 }
 
 pub(super) struct PolledRequest {
-    /// The place of the node that runs it.
+    /// The index of the node that runs the request.
     pub(super) at: usize,
     pub(super) session: Session,
     pub(super) progress: BatchProgress,
     request_state: ClientRequestState,
     wait: Option<Wait>,
-    /// The entry that the writer's last answer has waited for, or 0. `None` without an answer.
+    /// The log entry that the writer's last response waited for, or 0. `None` if the writer has not
+    /// responded.
     pub(super) entry: Option<Index>,
 }
 
@@ -63,7 +66,8 @@ impl PolledRequest {
         }
     }
 
-    /// Goes on as far as it can. Returns whether all steps are done.
+    /// Advances the request as far as possible without blocking. Returns whether all steps are
+    /// done.
     pub(super) fn poll(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
         let HandleInner { shared, readers, .. } = inner;
         while self.end_wait(inner)? {
@@ -93,7 +97,7 @@ impl PolledRequest {
         Ok(false)
     }
 
-    /// Returns whether the session has what it has waited for.
+    /// Polls what the session is waiting for. Returns whether the wait is over.
     fn end_wait(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
         match self.wait.take() {
             None => {}
@@ -133,7 +137,7 @@ impl PolledRequest {
     }
 }
 
-/// What a client makes of a connection that has broken.
+/// Returns the error that a client sees when its connection breaks.
 pub(super) fn no_answer() -> SessionError {
     SessionError::Write(ProposeError::OutcomeUnknown("no answer".to_owned()))
 }

@@ -1,9 +1,10 @@
-//! Per-thread fake clocks, disk space and randomness for tests.
+//! Per-thread fake clocks, free disk space and randomness for tests. While a thread has a simulated
+//! `Machine`, the functions of `os` return these values instead of the real ones.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The simulated readings.
+/// The values that a simulated machine reports.
 #[derive(Clone, Copy)]
 pub(crate) struct Machine {
     pub(crate) now: Instant,

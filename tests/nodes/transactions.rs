@@ -1,4 +1,6 @@
-//! Simulated clients that hold transactions open across requests.
+//! Clients of the node simulation that hold transactions open across several requests. Each client
+//! runs a random script from `scripts`, pauses between requests, and sometimes disappears. It
+//! reports every read and its final outcome to the checker in `serializability`.
 
 use std::time::Duration;
 
@@ -17,16 +19,18 @@ use crate::node::sessions::session::SessionError;
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::write_lease::SessionLimits;
 
-/// Milliseconds that a client usually thinks at most. About a round trip, so that calls meet
-/// entries in flight.
+/// The usual limit for a client's pause between requests, in milliseconds. It is about one round
+/// trip, so that requests arrive while entries are in flight.
 const THINK_MAX: u64 = 30;
 
-/// Milliseconds for which a transaction may idle while a write waits. A short run has to reach it.
+/// Milliseconds for which a transaction may idle while a write waits. It is low enough that a short
+/// run reaches it.
 const BLOCKING_IDLE_MAX: u64 = 400;
 
-/// The clients, and what the plan says of them.
+/// The transaction clients of a run, and their parameters.
 pub(super) struct Transactions {
-    /// Apart from the world's, so that a change here leaves the plan of each seed as it is.
+    /// Separate from the generator of `World`, so that a change in this file does not alter the
+    /// fault plan of a seed.
     random: Random,
     clients_max: usize,
     limits: SessionLimits,
@@ -36,16 +40,16 @@ pub(super) struct Transactions {
 
 struct Client {
     record: TransactionRecord,
-    /// The statements that have no answer yet.
+    /// The statements that have no response yet.
     script: Script,
-    /// Statements in one request. Each runs only if the one before has succeeded.
+    /// The number of statements per request. Each runs only if the previous one has succeeded.
     at_once: usize,
-    /// Whether it goes on to its COMMIT after an error.
+    /// Whether the client continues to its COMMIT after an error.
     is_careless: bool,
-    /// Whether it was told that its transaction is lost.
+    /// Whether the client has learned that its transaction is lost.
     is_lost: bool,
     outcome: TransactionOutcome,
-    /// The length of its own items at its savepoint.
+    /// The length of the appended items when the savepoint was made.
     saved: usize,
     key: Option<SessionKey>,
     request: Option<PolledRequest>,
@@ -56,7 +60,7 @@ impl Transactions {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = Random::new(super::random::mix(seed));
         let times = |factor| Some(Duration::from_millis(factor * BLOCKING_IDLE_MAX));
-        // Without a limit for idling, only the limits for blocking let a waiting write through.
+        // Without `idle_max`, only the two limits on blocking let a waiting write proceed.
         let idle_max = if random.chance(300) { times(3) } else { None };
         let limits =
             SessionLimits { idle_max, blocking_idle_max: times(1), blocking_max: times(2) };
@@ -68,7 +72,7 @@ impl Transactions {
         self.open.len()
     }
 
-    /// Ends the requests that a node runs, before it is killed.
+    /// Fails the requests that node `at` is running. Called before the node is killed.
     pub(super) fn cut_off(&mut self, at: usize) {
         for client in &mut self.open {
             if client.request.take_if(|request| request.at == at).is_some() {
@@ -79,7 +83,7 @@ impl Transactions {
 }
 
 impl World {
-    /// Lets each client go on. New ones come until the faults stop.
+    /// Advances each client by one step, and adds new clients until the faults stop.
     pub(super) fn transact(&mut self) {
         let Transactions { random, clients_max, open, last_id, .. } = &mut self.transactions;
         let has_room = open.len() < *clients_max && self.now < self.plan.length;
@@ -140,7 +144,7 @@ impl World {
         }
     }
 
-    /// Begins a client's next request on any node that takes itself for the leader.
+    /// Begins a client's next request on any node that considers itself the leader.
     fn send_next(&mut self, client: &Client) -> Option<PolledRequest> {
         let leaders: Vec<usize> = (0..self.nodes.len()).filter(|at| self.serves(*at)).collect();
         let at = *self.transactions.random.pick(&leaders)?;
@@ -235,12 +239,12 @@ impl Client {
         }
     }
 
-    /// Deals with a request that has no results. Its session is gone.
+    /// Handles a request that failed without results. The client's session is then gone.
     fn fail(&mut self, error: &SessionError) {
         let sent: Script = self.script.drain(..self.at_once.min(self.script.len())).collect();
         let is_unknown = matches!(error, SessionError::Write(ProposeError::OutcomeUnknown(_)));
         if is_unknown && !self.is_lost && sent.iter().any(|(effect, _)| *effect == Effect::Commit) {
-            // If it has committed, all statements before have succeeded.
+            // If the transaction has committed, all statements before the COMMIT have succeeded.
             sent.iter().for_each(|(effect, _)| self.note(effect));
             self.outcome = TransactionOutcome::Unknown;
         } else {

@@ -1,4 +1,9 @@
-//! The simulated cluster and its main loop.
+//! The simulated cluster and the main loop of the node simulation.
+//!
+//! Each step advances the clock by a few milliseconds, gives every node a turn, delivers the
+//! messages that are due, and lets the clients act. All nodes share one thread, so `World::enter`
+//! must install a node's clock and free disk space before that node's code runs. `World::run`
+//! injects faults for the time that the plan specifies, and then requires the cluster to converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,10 +30,10 @@ use crate::raft::Index;
 /// Milliseconds between two ticks of a node.
 const TICK: u64 = ELECTION / 20;
 
-/// Milliseconds in which a cluster without faults has to heal.
+/// Milliseconds within which the cluster must converge once the faults have stopped.
 const HEAL_MAX: u64 = 180_000;
 
-/// Seconds since 1970 when a run begins.
+/// The Unix time at which a run begins.
 const EPOCH: u64 = 1_700_000_000;
 
 /// The full state of one simulation run.
@@ -38,13 +43,14 @@ pub(super) struct World {
     pub(super) now: u64,
     begin: Instant,
     pub(super) nodes: Vec<Node>,
-    /// When each node that is down starts again.
+    /// The time at which each stopped node starts again.
     pub(super) starts: BTreeMap<usize, u64>,
     pub(super) flights: Vec<InFlight>,
     /// Pairs of nodes whose link is cut.
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) call_network: Arc<CallNetwork>,
-    /// The nodes join by themselves, and there may be several clusters.
+    /// Whether the nodes join by themselves, so that there may be several clusters. Set in the runs
+    /// of `incidents`.
     pub(super) finds_peers: bool,
     pub(super) heals_at: u64,
     pub(super) clients: Clients,
@@ -334,7 +340,7 @@ impl World {
         self.starts.insert(at, self.now + pause);
     }
 
-    /// Sends join requests for running nodes that are not members.
+    /// Occasionally sends the leader a join request for a running node that is not a member.
     fn let_in(&mut self, leader: usize) {
         if !self.random.chance(20) {
             return;

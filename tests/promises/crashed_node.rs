@@ -1,5 +1,5 @@
-//! A single node that was killed while its rows were in the WAL and the log, and not in the main
-//! file.
+//! A fixture for tests of recovery: a single node that was killed while its rows were in the WAL
+//! and the Raft log, but not yet in the main database file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,17 +15,18 @@ pub(super) const ORDERS: i64 = 20;
 
 pub(super) const COUNT: &str = "SELECT count(*) FROM orders";
 
-/// A node flushes its cache after a pause of a minute at the latest.
+/// Timeout for the rows to reach the WAL. An idle node flushes its page cache after a minute at the
+/// latest.
 const FLUSH_MAX: Duration = Duration::from_secs(120);
 
 pub(super) fn crashed() -> Server {
     crashed_after(Options::default(), &[])
 }
 
-/// The `statements` run between the checkpoint and the orders.
+/// Like `crashed`, but runs `statements` after the checkpoint and before the orders are inserted.
 pub(super) fn crashed_after(options: Options, statements: &[&str]) -> Server {
     let mut server = options.flags(&["-raft-snap-int", "1h"]).start();
-    // The schema goes on in page 3, of which there is no spare copy.
+    // The long comment makes the schema overflow into page 3, of which there is no spare copy.
     server.execute(&[&format!("CREATE TABLE orders(v /* {} */)", "x".repeat(8000))]);
     server.restart();
     statements.iter().for_each(|sql| server.execute(&[sql]));
@@ -37,18 +38,20 @@ pub(super) fn crashed_after(options: Options, statements: &[&str]) -> Server {
         let file = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY).ok()?;
         (file.query_row(COUNT, [], |row| row.get(0)) == Ok(ORDERS)).then_some(())
     });
-    // A backup waits for the writer, which has then noted its commit in the spare mark.
+    // A backup waits for the writer thread, which by then has recorded its commit in the spare
+    // checkpoint record (`db/mark.spare`).
     assert_eq!(server.get("/db/backup").status(), 200, "a backup");
     server.kill9();
     server
 }
 
-/// Leaves the WAL with the only copy of the later orders. No node starts from such a log.
+/// Erases the end of the log, so that the WAL has the only copy of the later orders. A node refuses
+/// to start with such a log.
 pub(super) fn erase_end_of_log(server: &Server) {
     corrupt::erase_log_from(server.directory(), "order-5-", 0);
 }
 
-/// Each file below `folder`, with the checksum of its bytes.
+/// Returns each file below `dir`, with the checksum of its bytes.
 pub(super) fn files_in(folder: &Path) -> BTreeMap<PathBuf, u32> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(folder).expect("it is there") {
@@ -67,7 +70,7 @@ pub(super) fn text(path: &Path) -> &str {
     path.to_str().expect("the name is plain")
 }
 
-/// Returns the status of `rescue`, and what `sql` finds in its file.
+/// Runs `quorlited rescue`. Returns its exit status, and the result of `sql` in the rescued file.
 pub(super) fn rescue(server: &Server, sql: &str) -> (Option<i32>, i64) {
     let file = server.scratch().join("rescued.db");
     let (status, _, said) = run(&["rescue", text(server.directory()), text(&file)]);

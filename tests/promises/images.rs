@@ -1,4 +1,5 @@
-//! Takes images of the disks of stopped nodes, and puts them back.
+//! Helpers that take a disk image of a node's data directory and later roll the node back to it, as
+//! a user does who restores a VM snapshot or an SD card.
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +33,8 @@ pub(super) fn ahead_of_its_image(mut server: Server) -> Server {
     server
 }
 
-/// The node then uses the lost term again, and the lost entry numbers for its `writes`.
+/// Rolls the node back to its image, and makes `writes` new writes. These reuse the term and the
+/// entry numbers of the lost writes.
 pub(super) fn set_back(server: &mut Server, writes: usize) {
     server.kill9();
     put_back(server.directory(), &server.scratch().join("image"));
@@ -45,14 +47,16 @@ pub(super) fn write(server: &Server) {
     server.execute(&["INSERT INTO t VALUES('new')"]);
 }
 
-/// Runs a line that must succeed, and returns what cron would mail.
+/// Runs a command line that must succeed, and returns its standard error, which cron would mail to
+/// the user.
 pub(super) fn cron(server: &Server, line: &str) -> String {
     let ran = enter(server, &format!("cd 'my copies' && {line}"));
     assert_eq!(ran.status, Some(0), "{line}: {ran:?}");
     ran.stderr
 }
 
-/// A run with `--keep`. It first renames the last backup, as if that were of an earlier year.
+/// A backup command with `--keep`. It first renames the previous backup, as if that had been taken
+/// in an earlier year.
 pub(super) const WITH_KEEP: &str = r#"y=$(($(cat ../year 2>&- || echo 1900) + 1)); echo $y >../year
     for f in app-2*; do [ ! -e "$f" ] || mv "$f" "app-$y.${f#*.}"; done
     quorlite -q backup -o app-%Y.db --keep 1"#;

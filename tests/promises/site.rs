@@ -1,4 +1,5 @@
-//! A target that several clusters use in turn, and what plain SQLite finds in a restore from it.
+//! A fixture for tests of restores: a backup target that several clusters use in turn, with helpers
+//! that restore from it and read the result with plain SQLite.
 
 use std::fs;
 use std::time::Duration;
@@ -16,9 +17,10 @@ pub(super) const SYNC: &str = "quorlite backups sync";
 
 pub(super) struct Site {
     pub(super) folder: TempDir,
-    /// The URL for writers. It ends with a parameter.
+    /// The target's URL for servers that back up to it. It ends with a query parameter, so that
+    /// more can be appended with `&`.
     pub(super) url: String,
-    /// The URL for readers, which has the key.
+    /// The target's URL for restores, which includes the secret key if the target is encrypted.
     pub(super) source: String,
 }
 
@@ -30,7 +32,7 @@ impl Site {
         Self { folder, source: url.clone(), url }
     }
 
-    /// No leader has the key.
+    /// An encrypted target whose secret key the servers that back up to it do not have.
     pub(super) fn encrypted() -> Self {
         let mut site = Self::new("");
         let said = site.enter("quorlite keygen -o key").expect();
@@ -40,7 +42,7 @@ impl Site {
         site
     }
 
-    /// Runs a line with the readers' URL in `$URL`.
+    /// Runs a command line with `$URL` set to `source`, and without a server to connect to.
     pub(super) fn enter(&self, line: &str) -> RunOutput {
         let nobody = format!("127.0.0.1:{}", crate::support::ports::free_port());
         output(
@@ -52,7 +54,7 @@ impl Site {
         Options::default().flags(&["-auto-backup", &self.url])
     }
 
-    /// A cluster that begins empty, and writes one row.
+    /// Starts a new, empty cluster that backs up to this target, and writes one row.
     pub(super) fn found(&self, row: &str) -> Server {
         let server = self.node().start();
         server.execute(&["CREATE TABLE t(v)"]);
@@ -60,12 +62,15 @@ impl Site {
         server
     }
 
-    /// A box without a lasting disk.
+    /// Options for a host without a persistent disk, which restores from this target when it
+    /// starts.
     pub(super) fn boot(&self, parameters: &str) -> Options {
         self.node().flags(&["-auto-restore", &format!("{}{parameters}", self.source)])
     }
 
-    /// A replica takes over after the row `a`. The voter, which is returned, goes on with `missed`.
+    /// Makes a replica take over (a manual failover) when it has only the row `a`. Before that, the
+    /// voter writes the rows `missed` while the replica is stopped. After the takeover, the replica
+    /// writes `new_rows`. Returns the voter, which is stopped.
     pub(super) fn take_over_beside_voter(&self, missed: &[&str], own: &[&str]) -> Server {
         let mut voter = self.found("a");
         let join = ["-node-id", "2", "-raft-non-voter", "-join", &voter.raft().to_string()];
@@ -85,7 +90,7 @@ impl Site {
         voter
     }
 
-    /// The rows of a restore with these options, or its refusal.
+    /// Restores with these options, and returns the rows or the error message.
     pub(super) fn restore(&self, options: &str) -> Result<String, String> {
         let way = if self.url.contains("log=off") { "--newest-copy" } else { "" };
         let ran = self.enter(&format!(
@@ -98,7 +103,7 @@ impl Site {
         Ok(restored.query_row(ROWS, [], |row| row.get(0)).unwrap())
     }
 
-    /// The probes are green, and a plain restore gives the cluster's rows.
+    /// Asserts that the probes succeed, and that a plain restore returns the cluster's rows.
     #[track_caller]
     pub(super) fn assert_restorable(&self, server: &Server) {
         enter(server, SYNC).expect();

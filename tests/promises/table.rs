@@ -1,4 +1,6 @@
-//! Holds `table.txt` against the entrances that the programs list, and the tests that exist.
+//! Checks that `table.txt`, which has a row for each entry point and a column for each promise, is
+//! complete. Its rows must match the commands and routes that the programs themselves list, and
+//! each cell must have a test or give a reason why it needs none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -21,7 +23,8 @@ const PROMISES: [&str; 8] = [
     "running",
 ];
 
-/// An entrance as it stands in the names of its tests: `POST /db/load` is `post_db_load`.
+/// Returns the prefix that the tests of an entry point have in their names: `POST /db/load` becomes
+/// `post_db_load`.
 pub(super) fn test_name(entrance: &str) -> String {
     let entrance = if entrance == "GET /" { "GET /root" } else { entrance }.to_lowercase();
     let words = entrance.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty());
@@ -59,7 +62,7 @@ fn entrances() -> BTreeSet<String> {
     add("quorlite ", &words_after(between(&help, "\nCommands:\n", "\nOptions"), "  "));
     add("quorlited ", &words_after(&enter(&server, "quorlited -h").stderr, "       quorlited "));
     add("shell .", &words_after(&enter(&server, "echo .help | quorlite --batch").expect(), "."));
-    // A unit test holds this help against the table of these dot commands.
+    // A unit test checks this help text against the table of these dot commands.
     let help = enter(&server, "quorlite sqlite3 -h").expect();
     let names: Vec<_> = between(&help, "Dot-commands:", "Anything").split_whitespace().collect();
     add("script ", &names);
@@ -71,7 +74,7 @@ fn entrances() -> BTreeSet<String> {
     all
 }
 
-/// The promise and the entrance of each test and each call.
+/// Returns the pairs of promise and entry point that a test or a call in `calls.txt` covers.
 fn tested_cells() -> BTreeSet<(&'static str, &'static str)> {
     let list = output(Command::new(std::env::current_exe().unwrap()).arg("--list")).expect();
     let tests = list.lines().filter_map(|it| it.strip_prefix("promises::")?.strip_suffix(": test"));

@@ -1,4 +1,5 @@
-//! Runs a command line as a user types or pastes it: through a shell, with our programs on the path.
+//! Helpers that run a command line as a user would type or paste it: through a shell, with
+//! Quorlite's programs on the `PATH`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -22,7 +23,7 @@ pub(super) fn output(command: &mut Command) -> RunOutput {
     RunOutput { status: ran.status.code(), stdout, stderr }
 }
 
-/// Runs the line in the server's scratch folder, with that server as the client's default.
+/// Runs `line` in the server's temporary directory, with that server as the client's default host.
 pub(crate) fn enter(server: &Server, line: &str) -> RunOutput {
     output(shell(server.scratch(), line).env("QUORLITE_HOST", server.http().to_string()))
 }

@@ -1,4 +1,4 @@
-//! Parses the arguments of script commands.
+//! Parses the arguments of a command in a Raft test script. The parent module lists the commands.
 
 use quorlite::raft::{Configuration, EntryId, NodeId};
 

@@ -1,4 +1,6 @@
-//! Raft cores with fake disks and message queues, driven one script command at a time.
+//! The cluster on which the Raft test scripts run: real Raft cores with fake disks and message
+//! queues, driven one command at a time. Everything that a core saves, sends or reports is added to
+//! a trace, which the parent module compares with the script's expected output.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,6 +34,7 @@ struct Node {
     disk: Disk,
     /// The driver's copy of the core's log, from which it would read entry bodies.
     log: BTreeMap<Index, Head>,
+    /// The role that was last written to the trace.
     told: String,
     commit: Index,
 }

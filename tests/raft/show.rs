@@ -1,4 +1,4 @@
-//! Formats the cores' output for the scripts.
+//! Formats messages, roles and states of the Raft cores as they appear in the test scripts.
 
 use quorlite::raft::{Configuration, Content, Core, EntryId, Head, Message, Payload, Role};
 

@@ -1,4 +1,4 @@
-//! Backups and dumps are consistent snapshots and load back without loss.
+//! Tests that backups and dumps are consistent snapshots and load back without loss.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,7 +11,7 @@ use crate::support::server::Server;
 use crate::support::skipping::lacks;
 use crate::support::{StopOnDrop, database};
 
-/// Copies of each kind taken under load.
+/// The number of backups of each kind that are taken under load.
 const COPIES: usize = 100;
 
 /// Content that a naive dump loses: virtual tables, odd names, values without a literal.

@@ -1,4 +1,5 @@
-//! HTTP behaviour of backups: lengths, ETags, disconnects, slow readers, bounded memory.
+//! Tests the HTTP behaviour of backups: lengths, ETags, disconnects, slow readers and bounded
+//! memory.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use crate::support::server::{Options, Server};
 /// Rows of 1,000 bytes that make a database of about 200 MB.
 const ROWS: u64 = 190_000;
 
-/// Memory that handling the large database may cost; a copy in memory would cost 200 MB.
+/// The most memory that handling the large database may cost. A copy in memory would cost 200 MB.
 const GROWTH_MAX: u64 = 64 << 20;
 
 fn large(server: &Server) {
@@ -111,7 +112,7 @@ fn lengths_and_tags_and_indexes() {
 #[test]
 fn http_1_0_can_tell_a_whole_body_from_one_that_a_kill_has_cut() {
     let mut server = Server::fresh();
-    // The dump of this is far larger than the buffers of two sockets.
+    // The dump of this table is far larger than the buffers of two sockets.
     server.execute(&["CREATE TABLE t AS SELECT zeroblob(100000) FROM generate_series(1, 200)"]);
     let begin = |target: &str| {
         let mut stream = std::net::TcpStream::connect(server.http()).unwrap();
@@ -274,11 +275,11 @@ fn a_follower_refuses_a_copy_that_may_be_staler_than_allowed() {
     let follower = Options::default().flags(&["-node-id", "2", "-join", &join]).start();
     leader.execute(&["CREATE TABLE a (x)"]);
     let within = |freshness: &str| follower.get(&format!("/db/backup?noleader{freshness}"));
-    // A follower that has applied no write yet does not know the age of its copy.
+    // A follower that has applied no write yet does not know the age of its data.
     crate::support::eventually("the follower has the write", Duration::from_secs(60), || {
         (within("&freshness=30s&freshness_strict").status() == 200).then_some(())
     });
-    // A leader is never stale, and a forwarded request gets the leader's copy.
+    // A leader is never stale, and a forwarded request gets the leader's data.
     assert_eq!(leader.get("/db/backup?noleader&freshness=1ns").status(), 200);
     assert_eq!(follower.get("/db/backup?freshness=1ns").status(), 200);
     leader.kill9();

@@ -1,4 +1,4 @@
-//! Invalid, huge or endless request bodies get a response and execute nothing.
+//! Tests that invalid, huge or endless request bodies get a response and execute nothing.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;

@@ -1,5 +1,5 @@
-//! Loading a corrupt, truncated, hostile or non-database file fails with an error status and a
-//! reason. The data stays unchanged, also after a restart.
+//! Tests that loading a corrupt, truncated, hostile or non-database file fails with an error status
+//! and a reason. The data stays unchanged, also after a restart.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -322,7 +322,8 @@ fn shadow_tables_and_schema_damage_are_refused() {
     }
 }
 
-/// Turso writes such files. In plain SQLite, the DROP would corrupt this one.
+/// Turso writes files in which `sqlite_schema` has a table's name in another case than its SQL. In
+/// plain SQLite, the DROP would corrupt such a file.
 #[test]
 fn a_name_in_another_case_holds_up_drop_and_alter_until_a_vacuum() {
     let server = server();
@@ -341,7 +342,8 @@ fn a_name_in_another_case_holds_up_drop_and_alter_until_a_vacuum() {
     assert_eq!(server.value("PRAGMA integrity_check"), json!("ok"));
 }
 
-/// Loads a database in which each `caf_` of `sql` ends with a letter of Latin-1.
+/// Loads the database that `sql` creates, with the `_` of each `caf_` replaced by a Latin-1 letter,
+/// which is invalid UTF-8.
 fn load_latin_1(server: &Server, sql: &str) {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let mut file = database::create(&folder.path().join("latin.db"), sql);

@@ -1,4 +1,4 @@
-//! Statements that would harm the node, its files or its other clients.
+//! Tests that no statement can harm the node, its files or its other clients.
 
 use std::time::{Duration, Instant};
 

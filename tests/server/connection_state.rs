@@ -1,4 +1,6 @@
-//! State that SQLite keeps on a connection is either kept between requests, or its loss is reported.
+//! Tests the state that SQLite keeps on a connection: the counters `changes()` and
+//! `last_insert_rowid()`, temporary tables and pragmas. Quorlite either preserves such state
+//! between requests or reports its loss.
 
 use rusqlite::Connection;
 use serde_json::{Value, json};
@@ -32,7 +34,8 @@ fn write(server: &Server, statements: &[&str]) -> (Value, String) {
     (reply.json()["results"][0]["error"].take(), reply.header(WARNING).to_owned())
 }
 
-/// The same for a request that closes its session, as `execute()` of `@libsql/client` does.
+/// Returns the first error code and the warning of a Hrana (libSQL protocol) request that closes
+/// its session, as `execute()` of `@libsql/client` does.
 fn closing(server: &Server, path: &str, statements: &[&str]) -> (Value, String) {
     let requests = statements.iter().map(|sql| execute(sql)).chain([json!({"type": "close"})]);
     let body = json!({ "requests": requests.collect::<Vec<_>>() });

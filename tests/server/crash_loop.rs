@@ -1,8 +1,9 @@
-//! Simulates power cuts: SIGKILL at random times under load, then damage to unsynced data.
+//! Simulates power cuts: sends SIGKILL at random times under load, and then damages the data that
+//! was not synced.
 //!
-//! Kills hit writes (with checkpoints, backups and slow readers), loads, shutdown, recovery and the
-//! first start. After each, every acknowledged write must exist exactly once, two tables that
-//! change together must agree, and SQLite must find no corruption.
+//! The kills hit writes (with checkpoints, backups and slow readers), loads, shutdown, recovery and
+//! the first start. After each kill, every acknowledged write must exist exactly once, two tables
+//! that change together must agree, and SQLite must find no corruption.
 //!
 //! `CRASH_LOOP_KILLS` sets the number of kills (`scripts/crash-loop N`), `CRASH_LOOP_SEED` the
 //! seed, and `CRASH_LOOP_MEGABYTES` the amount of extra data in the database.
@@ -22,10 +23,10 @@ use crate::support::server::{Options, Server};
 use crate::support::synced::PowerCut;
 use crate::support::{Random, environment_number};
 
-/// Kills in an ordinary test run. `scripts/check --all` asks for more.
+/// The number of kills in an ordinary test run. `scripts/check --all` sets a higher number.
 const KILLS: u64 = 24;
 
-/// Connections that write at once.
+/// The number of connections that write concurrently.
 const WRITERS: u64 = 4;
 
 /// Size of each round's id range, which is divided among the writers.
@@ -34,7 +35,7 @@ const IDS: u64 = 1_000_000;
 /// Longest time between a start and its kill.
 const ALIVE_MAX_MILLISECONDS: u64 = 500;
 
-/// Longest time between a start and its kill while it recovers.
+/// Longest time between a start and a kill that is aimed at recovery.
 const RECOVERS_MILLISECONDS: u64 = 60;
 
 /// Longest time between a request to stop and the kill.
@@ -46,9 +47,9 @@ const FIRST_STARTS: u64 = 40;
 /// The acknowledged and unanswered writes of one round.
 #[derive(Default)]
 struct Sent {
-    /// Ids in table `w` that must be there.
+    /// Ids of acknowledged writes to table `w`, which must exist.
     done: BTreeSet<u64>,
-    /// Ids in table `w` that may be there.
+    /// Ids of unanswered writes to table `w`, which may exist.
     maybe: BTreeSet<u64>,
     /// Ids that must be in both `a` and `b`.
     done_pairs: BTreeSet<u64>,
@@ -155,7 +156,7 @@ fn hold_until_killed(address: SocketAddr) {
     while client.request("POST", target, &[], body.as_bytes()).is_ok() {}
 }
 
-/// Loads a copy of the database with a new epoch; `true` when that was acknowledged.
+/// Repeatedly loads `file`, a backup with a new epoch. Returns whether any load was acknowledged.
 fn load_until_killed(address: SocketAddr, file: &[u8]) -> bool {
     let Ok(mut client) = Client::connect(address) else { return false };
     let mut is_done = false;
@@ -206,7 +207,7 @@ fn number(server: &Server, sql: &str) -> u64 {
     numbers(server, sql)[0]
 }
 
-/// Asserts that `found` has no duplicates, all of `done`, and otherwise only ids in `maybe`.
+/// Asserts that `actual` has no duplicates, all ids of `done`, and otherwise only ids in `maybe`.
 fn assert_ids(found: &[u64], done: &BTreeSet<u64>, maybe: &BTreeSet<u64>, what: &str) {
     let unique: BTreeSet<u64> = found.iter().copied().collect();
     assert_eq!(unique.len(), found.len(), "{what}: something is there twice");
@@ -319,7 +320,7 @@ fn no_acknowledged_write_is_lost() {
         }
         cut(&mut server, &power, &mut random, &mut tally);
         if round % 4 == 3 {
-            // Killed again while it recovers.
+            // Kill the server again while it recovers.
             server.spawn();
             kill_within(&mut server, RECOVERS_MILLISECONDS, &mut random);
             cut(&mut server, &power, &mut random, &mut tally);
@@ -352,7 +353,8 @@ fn first_starts_can_be_cut_short() {
     let mut server = Options::default().environment(power.environment()).start();
     for turn in 0..environment_number("CRASH_LOOP_FIRST_STARTS", FIRST_STARTS) {
         server.kill9();
-        // The strike empties the journal, and needs the folder to undo what is in it.
+        // The simulated power cut empties its journal of writes, and needs the directory to undo
+        // them.
         power.strike(server.directory(), &mut random);
         std::fs::remove_dir_all(server.directory()).expect("one's own folder can be removed");
         for _ in 0..=turn % 3 {

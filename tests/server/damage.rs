@@ -1,5 +1,5 @@
-//! Corrupts a stopped node's files. It must either start with all acknowledged data, or refuse to
-//! start and report which file is damaged and what to do.
+//! Corrupts a stopped node's files. The node must either start with all acknowledged data, or
+//! refuse to start and report which file is damaged and what to do.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -17,7 +17,7 @@ use crate::support::{Random, corrupt};
 const FLIPS: u64 = 400;
 
 /// Maximum size of the last log record. Damage there looks like a torn write, because no later
-/// record shows that it was synced.
+/// record shows that the last one was synced.
 const LAST_RECORD_BYTES: usize = 160;
 
 const ROWS: i64 = 60;
@@ -109,6 +109,7 @@ fn all_files_in(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Asserts that the output identifies the damaged file or its directory, and suggests a remedy.
 fn assert_clear(said: &str, path: &Path, what: &str) {
     let named = path.file_name().expect("it is a file").to_string_lossy();
     let is_clear = said.contains(&*named)
@@ -208,7 +209,8 @@ fn a_database_without_its_log_is_no_new_node() {
     }
 }
 
-/// A killed node with 20 rows before its checkpoint and 10 after it. The log holds all of them.
+/// Returns a killed node with 20 rows before its checkpoint and 10 after it. The log holds all of
+/// them.
 fn killed_after_a_checkpoint() -> Server {
     let mut server = Options::default().flags(&["-raft-snap-int", "1h"]).start();
     server.execute(&["CREATE TABLE t (v)"]);
@@ -271,7 +273,7 @@ fn a_single_node_that_has_lost_an_entry_stops_and_its_advice_keeps_the_rest() {
 #[test]
 fn a_damaged_page_is_said_with_the_file() {
     let mut server = Server::fresh();
-    // Page 1 has a spare copy, so this schema goes on in page 3.
+    // Page 1 has a spare copy, so the schema is made long enough to continue in page 3.
     server.execute(&[&format!("CREATE TABLE t (id INTEGER /* {} */)", "x".repeat(8000))]);
     server.restart();
     server.terminate(Signal::TERM);

@@ -1,4 +1,4 @@
-//! `data_version` depends on the data, and not on the connection that reads it.
+//! Tests that `PRAGMA data_version` depends on the data, and not on the connection that reads it.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,8 @@ fn version(server: &Server) -> Value {
     let version = server.value(FORMS[0]);
     for sql in FORMS {
         assert_eq!(server.value(sql), version, "{sql}");
-        // The second request runs in the draft, and changes nothing.
+        // The second request includes a write that changes nothing, so it runs in the draft (the
+        // leader's copy-on-write overlay in which it runs writes).
         for request in [json!([sql]), json!([sql, "DELETE FROM t WHERE 0"])] {
             let result = server.post("/db/request", &request).json()["results"][0].take();
             assert_eq!(result["columns"], json!(["data_version"]), "{request}");

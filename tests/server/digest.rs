@@ -1,5 +1,5 @@
-//! `/db/digest` depends on the content and not the file layout, detects any change, and describes a
-//! single index.
+//! Tests `/db/digest`. The digest depends on the content and not on the file layout, detects any
+//! change, and describes the state at a single Raft index.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Fills the disk during each kind of write. Writes must fail clearly and resume once there is
-//! space, reads must continue, and no acknowledged data may be lost. Needs root to mount a tmpfs.
+//! Fills the disk during each kind of write, with the free space guards disabled. Writes must fail
+//! clearly and resume once there is space, reads must continue, and no acknowledged data may be
+//! lost. The tests need root to mount a tmpfs.
 
 use std::time::Duration;
 

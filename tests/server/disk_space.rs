@@ -1,4 +1,5 @@
-//! Large changes on a small disk: they never stop writes for good, and their space comes back.
+//! Tests large changes on a small disk. They never block writes permanently, and the space that
+//! they use is freed again.
 
 use std::process::Command;
 use std::time::Duration;
@@ -19,7 +20,7 @@ fn start(disk: &Disk, flags: &[&str]) -> Server {
     server
 }
 
-/// An insert of rows of 250 kB, which `function` makes.
+/// Returns an INSERT of `rows` rows of 250 kB each, which the SQL function `function` generates.
 fn insert(rows: u32, function: &str) -> String {
     format!(
         "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < {rows})

@@ -1,5 +1,6 @@
-//! Fills the disk with the space guards enabled. Writes are rejected before it is full, reads
-//! continue, SQL can free space, and writes resume automatically. Needs root to mount a tmpfs.
+//! Fills the disk with the free space guards enabled. Writes are rejected before the disk is full,
+//! reads continue, SQL can free space, and writes resume automatically. The tests need root to
+//! mount a tmpfs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +21,7 @@ const MEGABYTES: u32 = 96;
 /// Timeout for a node to notice free disk space.
 const RESUME_MAX: Duration = Duration::from_secs(30);
 
-/// Timeout for four writers to use up the room that a node has freed.
+/// Timeout for four writers to use up the space that a node has freed.
 const FILL_MAX: Duration = Duration::from_secs(300);
 
 /// The default `-disk-reserve`.
@@ -73,7 +74,7 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
     assert!(why.contains("-disk-free-min") && why.contains("use_reserve"), "{why}");
     assert!(disk.free() > 4 << 20, "{} bytes are left", disk.free());
     assert_eq!(disk_status(&server)["reserve_held"], json!(true), "it was not needed");
-    // At the limit itself, smaller writes may still fit, or a checkpoint may make enough room.
+    // At the limit itself, smaller writes may still fit, or a checkpoint may free enough space.
     let more = usize::try_from(disk.free().saturating_sub(9 << 20)).unwrap();
     std::fs::write(disk.path().join("more"), vec![1; more]).unwrap();
     await_short(&server, true);
@@ -125,7 +126,8 @@ fn a_database_that_fills_the_disk_makes_room_from_within() {
     empty_and_vacuum(&server, &disk);
 }
 
-/// Asserts that the disk gets back the size of the database. Returns whether the past had taken it.
+/// Deletes the rows, runs VACUUM and asserts that the database's space is freed. Returns whether
+/// the undo log had kept that space, so that `history --forget` was needed.
 fn empty_and_vacuum(server: &Server, disk: &Disk) -> bool {
     let run = |words: &[&str]| {
         let ran = quorlite(server, words).run();
@@ -146,7 +148,8 @@ fn empty_and_vacuum(server: &Server, disk: &Disk) -> bool {
     is_kept
 }
 
-/// The old pages fit beside the database, so the local past takes all that VACUUM frees.
+/// The old pages fit on the disk in addition to the database, so the undo log uses all the space
+/// that VACUUM frees.
 #[test]
 fn the_client_names_the_way_to_the_room_that_a_vacuum_has_left_in_the_past() {
     let Some(disk) = Disk::mount(MEGABYTES) else { return };
@@ -164,12 +167,12 @@ fn filled_by_others(disk: &Disk) -> Option<(Server, i64)> {
     disk.release();
     server.post_bytes("/snapshot", b"");
     disk.fill(0);
-    // The node gives back its log and its WAL within two seconds. Others take that room too.
+    // The node shrinks its log and its WAL within two seconds. Fill that space too.
     let more = disk.path().join("more");
     std::fs::create_dir(&more).expect("a folder in memory needs no room");
     for number in 0.. {
         std::thread::sleep(Duration::from_secs(3));
-        // The writer answers this, so it has finished making room.
+        // The writer thread answers this request, so afterwards it has finished freeing space.
         server.post_bytes("/snapshot", b"");
         let free = usize::try_from(disk.free()).expect("a small disk");
         if free == 0 {
@@ -309,7 +312,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
                 std::thread::sleep(Duration::from_millis(500));
                 disk_status(&server)["is_short"] == json!(true)
             };
-            // The node frees some space itself, which is taken too.
+            // The node frees some space itself, so the disk is filled repeatedly.
             eventually("the node stays short of space", FILL_MAX, || {
                 disk.fill(leave);
                 (0..4).all(is_short).then_some(())

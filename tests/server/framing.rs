@@ -1,5 +1,6 @@
-//! Invalid or ambiguous framing gets one error response and closes the connection. The remaining
-//! bytes are never parsed as a request (RFC 9112, sections 2.2, 3.2, 5.1, 6.1 and 6.3).
+//! Tests that invalid or ambiguous HTTP framing gets one error response and closes the connection.
+//! The remaining bytes are never parsed as a request (RFC 9112, sections 2.2, 3.2, 5.1, 6.1 and
+//! 6.3).
 
 use std::time::Duration;
 

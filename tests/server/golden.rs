@@ -1,11 +1,13 @@
-//! Runs the golden files in `scripts/`. Each tests one behaviour of the HTTP API.
+//! Runs the golden files in the `scripts` directory next to this file. Each tests one behaviour of
+//! the HTTP API.
 
 use std::path::Path;
 use std::sync::Mutex;
 
 use crate::support::golden::check;
 
-/// Scripts run at once: enough to keep two processors busy while servers start.
+/// The number of scripts that run concurrently: enough to keep two processors busy while servers
+/// start.
 const AT_ONCE: usize = 4;
 
 #[test]

@@ -1,4 +1,5 @@
-//! Holds the sync of a checkpoint. Whatever waits for that checkpoint never answers.
+//! Blocks the sync of a checkpoint and checks that writes, backups and scrubs still finish. Any
+//! request that waited for the checkpoint would hang.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,7 +14,7 @@ const ROWS: &str = "SELECT count(*) FROM e";
 #[test]
 fn nothing_waits_for_the_checkpoint_of_an_idle_node() {
     let faults = Faults::prepare();
-    // Only the pause begins a checkpoint.
+    // With these flags, only a pause in the writes starts a checkpoint.
     let flags = ["-raft-snap-int", "2s", "-raft-snap-wal-size", "0"];
     let mut server =
         Options::default().flags(&flags).environment(faults.environment("one")).start();

@@ -1,4 +1,5 @@
-//! Browser requests from DNS-rebinding pages and from pages on neighbouring hosts.
+//! Tests that a node refuses browser requests from DNS-rebinding pages, and writes from pages on
+//! neighbouring hosts.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! Makes system calls fail, using strace. The process must exit or reject the request and report
-//! why. After a restart, each acknowledged write must exist exactly once.
+//! Makes the server's system calls fail, using strace. The process must exit or reject the request,
+//! and report the reason. After a restart, each acknowledged write must exist exactly once.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -119,7 +119,8 @@ fn write_until_refused(server: &Server, failure: &Failure) -> (BTreeSet<i64>, St
         let blob = "ab".repeat(usize::try_from(bytes / 2).expect("small"));
         let body = json!([["INSERT INTO t VALUES(?, ?)", id, blob]]).to_string();
         let reply = Client::connect(server.http()).and_then(|mut client| {
-            // Only a node without room may leave a write unanswered. All others get their time.
+            // Only a node with a full disk may leave a write unanswered, so only that case has a
+            // short timeout.
             let seconds = if failure.says.contains("is full") { 5 } else { 60 };
             client.raw().set_read_timeout(Some(Duration::from_secs(seconds)))?;
             client.request("POST", "/db/execute", &[], body.as_bytes())
@@ -222,7 +223,7 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
         let path = path.to_string_lossy().into_owned();
         vec!["-P".to_owned(), path, "-e".to_owned(), format!("inject={inject}")]
     };
-    // A start reads a few pages; the large table takes many more.
+    // Startup reads only a few pages, whereas a scan of the large table reads many more.
     server.trace(&trace("pread64:error=EIO:when=60+"));
     server.start();
     // strace counts per thread. This connection stays open, so no other request gets its thread.

@@ -1,4 +1,4 @@
-//! Tests the scripts that install, package and start the server, in temporary folders.
+//! Tests the scripts that install, package and start the server, in temporary directories.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -34,7 +34,7 @@ fn succeed(program: &Path, arguments: &[&str]) -> String {
     text(&output)
 }
 
-/// Lists all files under `folder` as relative paths.
+/// Lists all files under `dir` as relative paths.
 fn files(folder: &Path) -> Vec<String> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -53,7 +53,7 @@ fn files(folder: &Path) -> Vec<String> {
     found
 }
 
-/// Where the programs under test are.
+/// Returns the directory of the programs under test.
 fn programs() -> &'static str {
     Path::new(server_program()).parent().and_then(Path::to_str).expect("programs are in a folder")
 }
@@ -292,7 +292,8 @@ fn a_purge_removes_what_init_and_a_node_have_written() {
     assert_eq!(files(root), [""; 0]);
 }
 
-/// Runs shell commands in `folder`, with the folders `$scripts` and `$programs`. Asserts success.
+/// Runs shell commands in `dir`, with the variables `$scripts` and `$programs` set to those
+/// directories. Asserts success.
 pub(super) fn shell(folder: &Path, commands: &str) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-ec", commands]).current_dir(folder).stdin(Stdio::null());
@@ -302,7 +303,7 @@ pub(super) fn shell(folder: &Path, commands: &str) -> String {
     text(&output)
 }
 
-/// Fills the folder `tools` with the commands of busybox.
+/// A shell command that fills the directory `tools` with links to the commands of busybox.
 const LINK_BUSYBOX: &str = "mkdir tools; $(command -v busybox) --install -s tools";
 
 #[test]
@@ -357,7 +358,8 @@ fn programs_older_than_the_source_are_built_again() {
 #[test]
 fn stop_gives_up_on_a_process_that_cannot_be_killed() {
     let scratch = tempfile::tempdir().unwrap();
-    // The shell plays the server. The configuration replaces two commands by ones that only report.
+    // The shell stands in for the server. The configuration replaces `kill` and `sleep` with
+    // functions that only print.
     let commands = r#"
         sed 's|^config=.*|config=./conf|' "$scripts/quorlite.init" >init
         echo $$ >pid
@@ -378,7 +380,8 @@ fn the_deb_is_whole_and_the_tarball_installs_with_busybox() {
     }
     let scratch = tempfile::tempdir().unwrap();
     let root = scratch.path();
-    // Compression takes the time, so the client is stripped and a small program plays the server.
+    // Compression is the slow step, so the client is stripped and a small program stands in for the
+    // server.
     let pack = r#"
         strip -o quorlite "$programs/quorlite"
         cp /bin/true quorlited

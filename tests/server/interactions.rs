@@ -1,5 +1,5 @@
-//! Interactions between components: restarts on the same directory, kills during loads and scripts,
-//! and a shutdown during an endless statement.
+//! Tests interactions between components: restarts on the same directory, kills during loads and
+//! scripts, and a shutdown during an endless statement.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -41,6 +41,7 @@ fn await_write(server: &Server) {
 
 const SOON: Duration = Duration::from_secs(30);
 
+/// Counts the node's detached bodies: large uploads or changes that are stored outside the log.
 fn bodies(server: &Server) -> usize {
     std::fs::read_dir(server.directory().join("bodies")).expect("the folder is there").count()
 }

@@ -1,4 +1,4 @@
-//! Responses that exceed the buffer are streamed while SQLite produces the rows.
+//! Tests that responses which exceed the buffer are streamed while SQLite produces the rows.
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! A single node without backups loses pages. It rebuilds an index, and `rescue` saves the rows.
+//! Tests a single node without backups that loses database pages. The node rebuilds a damaged index
+//! by itself, and `quorlited rescue` saves the remaining rows.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +18,8 @@ use crate::support::{corrupt, eventually, hurry};
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// Returns a stopped node. After a kill, only its log has that rows 500 and 900 have changed.
+/// Returns a node that `signal` has stopped. After a kill, the changes to rows 500 and 900 are only
+/// in its log.
 fn stopped_by(signal: Signal) -> Server {
     stopped_with(&[], signal)
 }
@@ -37,7 +39,7 @@ fn stopped_with(statements: &[&str], signal: Signal) -> Server {
         server.execute(&[&format!("UPDATE t SET v = replace(v, 'xx', 'y') WHERE id = {id}")]);
     }
     server.terminate(signal);
-    // Its old frames would give the pages back.
+    // Move the WAL away, because its old frames would restore the lost pages.
     fs::rename(wal_of(&server), server.scratch().join("wal")).expect("there is a WAL");
     server
 }
@@ -60,7 +62,8 @@ fn erase_root_of(server: &Server, table: &str) {
     corrupt::overwrite(&path, at as usize * 4096, &[0xff; 4096]);
 }
 
-/// Returns the status, the number of rows, the number of changed ones, and the report.
+/// Runs `quorlited rescue`. Returns its exit status, the number of saved rows and how many of them
+/// have the latest changes, followed by its report.
 fn rescue(server: &Server, environment: &[(String, String)]) -> ((i32, i64, i64), String) {
     let file = server.scratch().join("rescued.db");
     fs::remove_file(&file).ok();

@@ -1,4 +1,5 @@
-//! Startup checks of a data directory's node and cluster identity, and manual membership changes.
+//! Tests the startup checks of a data directory's node and cluster identity, and manual membership
+//! changes.
 
 use rustix::process::Signal;
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! The memory budget: what waits, what is refused, and what spills to the disk.
+//! Tests the memory budget (`-memory-max`): which requests wait, which are refused, and what spills
+//! to the disk.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -205,7 +206,7 @@ fn a_schema_that_reads_cannot_hold_is_refused() {
         let loaded = server.post_bytes("/db/load", &copy);
         assert!(loaded.is_success(), "{}", loaded.text());
     }
-    // A load may bring a larger schema, which then only cannot grow.
+    // A load may bring a schema above the limit. That schema is usable, but cannot grow.
     assert!(server.post_bytes("/db/load", &file_of(tables + 4)).is_success());
     for _ in 0..2 {
         server.execute(&[
@@ -299,7 +300,8 @@ fn the_cache_borrows_memory_and_large_requests_still_fit() {
     assert!(server.resident_peak() <= 64 << 20, "{}", server.resident_peak());
 }
 
-/// The first client never sends its body, and so keeps the place of the largest request.
+/// The first client never completes its body, and so keeps the memory reserved for a request of the
+/// largest size.
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_request_waits_for_memory_while_monitoring_goes_on() {
@@ -336,7 +338,7 @@ fn sorts_spill_into_the_data_directory() {
     let server = Options::default().starter(&starter).start();
     let sort = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<50000) \
                 SELECT printf('%01000d', i) FROM c ORDER BY 1 DESC";
-    // The sort stays open while nobody reads its rows.
+    // The sort stays open as long as the client does not read its rows.
     let mut client = server.client();
     client.send("POST", "/db/query", &[], Some(json!([sort]).to_string().as_bytes())).unwrap();
     assert_eq!(client.head("POST").unwrap().status, 200);

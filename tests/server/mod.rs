@@ -1,4 +1,5 @@
-//! Black-box tests of `quorlited`: real processes on loopback, seen through HTTP and signals.
+//! Black-box tests of `quorlited`. They start real processes on loopback, and drive them through
+//! HTTP and signals.
 
 mod abuse;
 mod backup;

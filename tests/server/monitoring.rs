@@ -1,4 +1,5 @@
-//! What `/metrics` gives to alert rules. `scripts/check-alerts` runs the rules in Prometheus.
+//! Tests that `/metrics` provides what the alert rules need. `scripts/check-alerts` runs the rules
+//! themselves in Prometheus.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::support::server::{Options, Server};
 const RULES: &str = include_str!("../../scripts/quorlite-alerts.yml");
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The value of a series, which is given with its labels.
+/// Returns the value of a series. `series` includes the labels.
 fn metric(server: &Server, series: &str) -> Option<f64> {
     let text = server.get("/metrics").text();
     text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())

@@ -1,4 +1,5 @@
-//! Moving in from rqlite. Plain SQLite makes files with rqlite's names.
+//! Tests migration from rqlite, mainly `quorlited adopt`, which converts rqlite's data directory.
+//! The tests do not run rqlite: they imitate its files with plain SQLite and a hand-built Raft log.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::support::skipping::lacks;
 
 const FILES: [&str; 3] = ["raft.db", "db.sqlite", "db.sqlite-wal"];
 
-/// Raft's type of entry, and rqlite's command.
+/// An entry of rqlite's log: the Raft entry type and the encoded command.
 type Entry = (u8, &'static [u8]);
 
 const WRITE: Entry = (0, b"\x08\x02");
@@ -24,7 +25,7 @@ const QUERY: Entry = (0, b"\x08\x01");
 const NOOP: Entry = (1, b"");
 const PAGE: usize = 128;
 
-/// Leaves two rows. If rqlite `was_killed`, only the WAL has the second.
+/// Creates rqlite's files with two rows. If rqlite `was_killed`, the second row is only in the WAL.
 fn leave_files(server: &Server, was_killed: bool) {
     let (directory, made) = (server.directory(), tempfile::tempdir().expect("a folder"));
     let connection = Connection::open(made.path().join("db.sqlite")).expect("it opens");
@@ -50,7 +51,8 @@ fn leave_checksum(server: &Server, sum: fn(&[u8]) -> u32) {
     fs::write(server.directory().join("clean_snapshot"), noted).expect("a file can be written");
 }
 
-/// A bbolt file: two heads, the list of buckets, a branch, and a leaf for each entry.
+/// Builds rqlite's log as a bbolt file: two meta pages, the list of buckets, a branch page, and a
+/// leaf page for each entry.
 fn log(first: u64, entries: &[Entry]) -> Vec<u8> {
     let words = |words: &[u64]| words.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
     let head = |transaction: u64, root: u64| {
@@ -93,6 +95,8 @@ fn contents(directory: &Path) -> [Vec<u8>; 3] {
     FILES.map(|name| fs::read(directory.join(name)).expect("the file is there"))
 }
 
+/// Runs the subcommand `word` on the data directory. Asserts its exit code, and that stderr
+/// contains `words`.
 fn command(word: &str, server: &Server, code: i32, words: &str) {
     let (ended, out, err) = run(&[word, server.directory().to_str().expect("a path is text")]);
     assert!(ended == Some(code) && err.contains(words), "{ended:?}: {out}{err}");

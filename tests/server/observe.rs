@@ -1,10 +1,11 @@
-//! The status, counter, node and licence endpoints. Programs rely on rqlite's key names.
+//! Tests the status, counter, node and licence endpoints. Existing programs rely on rqlite's key
+//! names.
 
 use serde_json::{Value, json};
 
 use crate::support::server::{Options, Server};
 
-/// Paths in `/status` that client libraries, dashboards and upstream's own tests read.
+/// Paths in `/status` that client libraries, dashboards and rqlite's own tests read.
 const STATUS_KEYS: [&str; 45] = [
     "build.version",
     "cluster.addr",

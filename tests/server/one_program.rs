@@ -1,4 +1,5 @@
-//! One file that is server and client, and the limits on its size.
+//! Tests that one executable is both server and client, depending on the name by which it is
+//! called. Also tests `scripts/limits`, which bounds its size.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,7 +13,7 @@ fn the_installed_client_is_a_link_and_does_all_its_work() {
     let (scratch, server) = (tempfile::tempdir().unwrap(), Server::fresh());
     let root = scratch.path();
     server.execute(&["CREATE TABLE t(a)"]);
-    // An upgrade finds the client as a file of its own.
+    // Imitate an upgrade from a release in which the client was a separate file.
     let install = r#"
         mkdir -p bin && echo old >bin/quorlite
         "$scripts/install" --destdir $PWD --prefix / --init none --bindir-from "$programs""#;
@@ -26,7 +27,8 @@ fn the_installed_client_is_a_link_and_does_all_its_work() {
     let said = shell(root, names);
     let names: Vec<_> = said.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["quorlite", "quorlite", "quorlite", "quorlited", "quorlited"], "{said}");
-    // These two start the program again: as the lock's guard, and to sweep a private folder.
+    // Both commands start the program again: as the lock's guard, and to clean up a private
+    // temporary directory.
     let work = format!(
         r#"export HOME=$PWD TMPDIR=$PWD/tmp; mkdir tmp out; client="bin/quorlite -q -H {}"
         $client lock x -- echo locked
@@ -53,7 +55,7 @@ fn the_tarball_holds_the_program_once() {
         return;
     }
     let scratch = tempfile::tempdir().unwrap();
-    // Compression takes the time, so a small program plays both parts.
+    // Compression is the slow step, so a small program stands in for both server and client.
     let pack = r#"
         echo 'int main(int n, char **a) { printf("%s 1", strrchr(*a, 47) + 1); }' |
             cc -x c -include stdio.h -include string.h -o quorlited -

@@ -1,4 +1,4 @@
-//! Well-behaved clients are served despite excessive, slow or silent connections.
+//! Tests that well-behaved clients are served despite excessive, slow or silent connections.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ fn raise_file_limit() {
         .expect("up to the maximum");
 }
 
-/// A connection, or none when the server refuses more.
+/// Opens a connection. Returns `None` if the server refuses it.
 fn connect(server: &Server) -> Option<TcpStream> {
     let stream = TcpStream::connect_timeout(&server.http(), Duration::from_secs(60)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout above zero");
@@ -241,8 +241,8 @@ fn a_backup_in_the_way_of_the_wal_is_cut() {
     let longest = std::fs::metadata(&wal).unwrap().len();
     assert!(longest < 100 << 20, "the WAL has grown to {longest} bytes");
     server.assert_well("backups that were cut");
-    // The WAL starts over with the next checkpoint, which may be a second away. Until then a
-    // backup is cut, before or after its head.
+    // The WAL restarts with the next checkpoint, which may be a second away. Until then a backup is
+    // aborted, before or after its response head.
     eventually("a backup is made again", Duration::from_secs(60), || {
         let reply = server.client().request("GET", "/db/backup", &[], b"");
         reply.is_ok_and(|reply| reply.status() == 200).then_some(())

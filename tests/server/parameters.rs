@@ -1,4 +1,4 @@
-//! Statements with as many parameters as SQLite is compiled for.
+//! Tests statements with as many parameters as the bundled SQLite allows.
 
 use serde_json::{Map, Value, json};
 
@@ -36,7 +36,8 @@ fn each_kind_of_parameter_gets_its_value_up_to_the_limit() {
     assert!(reply.text().contains("too many SQL variables"), "{}", reply.text());
 }
 
-/// The index of names in `scripts/sqlite.c` is rebuilt several times on the way.
+/// There are enough names that the index of parameter names in `scripts/sqlite.c` is rebuilt
+/// several times.
 #[test]
 fn a_repeated_name_or_number_is_the_same_parameter() {
     let server = Server::fresh();

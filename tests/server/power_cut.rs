@@ -47,13 +47,14 @@ fn cut(power: &PowerCut, synchronous: &str, random: &mut Random) -> (u32, Option
     }
     shell.kill().expect("one's own child can be killed");
     shell.wait().expect("one's own child can be waited for");
-    // The pipe broke, as it should.
+    // The write fails with a broken pipe, which is expected.
     writer.join().expect("the writer does not panic").ok();
     power.strike(folder.path(), random);
     std::fs::remove_file(folder.path().join("data.db-shm")).ok();
     (committed, sound_rows(&path))
 }
 
+/// Returns the number of rows, or `None` if the database is corrupt.
 fn sound_rows(path: &Path) -> Option<u32> {
     let connection = Connection::open(path).ok()?;
     let found: String =

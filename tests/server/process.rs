@@ -1,4 +1,5 @@
-//! The program as scripts and service managers see it: flags, exit codes, signals, logs.
+//! Tests the server process as scripts and service managers see it: flags, exit codes, signals and
+//! logs.
 
 use std::net::TcpListener;
 use std::path::Path;

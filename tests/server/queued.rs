@@ -1,4 +1,5 @@
-//! Queued writes that together exceed the request size limit, never end, or affect other writes.
+//! Tests queued writes (`?queue`), including ones that together exceed the request size limit,
+//! never end, fail, or could affect other writes in their batch.
 
 use std::time::{Duration, Instant};
 

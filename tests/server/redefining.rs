@@ -1,4 +1,5 @@
-//! libSQL's `ALTER COLUMN ... TO` gives the table that plain SQLite builds from the new definition.
+//! Tests libSQL's `ALTER TABLE ... ALTER COLUMN ... TO`. The result must equal the table that plain
+//! SQLite builds from the new definition.
 
 use serde_json::json;
 
@@ -7,7 +8,7 @@ use crate::support::database;
 use crate::support::hrana::Stream;
 use crate::support::server::{Options, Server};
 
-/// `@` is the definition of the column `c`.
+/// Schema templates, in which `@` stands for the definition of the column `c`.
 const SCHEMAS: [&str; 3] = [
     "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, @, d AS (c || 'x') STORED, CHECK(t.id > 0));
      INSERT INTO t(id, c) VALUES(3, '1'), (7, '02'), (8, 'b'), (9, 'C'), (50, 'z');
@@ -29,7 +30,7 @@ fn schema(template: &str, definition: &str) -> String {
     template.replace('@', definition) + AROUND
 }
 
-/// The schema, the rows, and the row ids and the order that the index gives.
+/// Returns the schema, the rows, the order of the index and the row ids, as lines to compare.
 fn seen(path: &std::path::Path) -> Vec<String> {
     database::assert_sound(path);
     let file = database::open(path);
@@ -43,7 +44,7 @@ fn seen(path: &std::path::Path) -> Vec<String> {
 
 fn assert_equal(server: &Server, sql: &str) {
     let [ours, plain] = ["ours.db", "plain.db"].map(|name| server.scratch().join(name));
-    // The client runs our own check on the copy.
+    // Take the backup with the client, because it also runs Quorlite's own check on the file.
     quorlite(server, &["backup", "ours.db"]).run().expect();
     database::create(&plain, &format!("PRAGMA foreign_keys=OFF; {sql}"));
     assert_eq!(seen(&ours), seen(&plain), "{sql}");
@@ -167,7 +168,7 @@ fn no_key_from_or_to_the_column_breaks() {
         ("COLLATE NOCASE PRIMARY KEY", "'ANN'", "p ALTER COLUMN k TO k PRIMARY KEY", "c.k has a"),
         ("INT PRIMARY KEY", "'008'", "p ALTER COLUMN k TO k TEXT PRIMARY KEY", "c.k has a value"),
         ("TEXT UNIQUE", "'ann'", "p ALTER COLUMN k TO k TEXT NOT NULL", "repeat that"),
-        // An orphan from before is no reason to refuse.
+        // An orphan row that already existed is no reason to refuse the change.
         ("TEXT UNIQUE", "'eve'", "p ALTER COLUMN k TO k TEXT NOT NULL UNIQUE", ""),
     ] {
         load(

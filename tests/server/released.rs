@@ -1,4 +1,5 @@
-//! Everything that a release has stored opens whole. `scripts/store-release` has packed the data.
+//! Tests compatibility with earlier releases: their data directories, backups and archives must
+//! open without loss. `scripts/store-release` has packed each release's data into `tests/releases`.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::support::{database, eventually};
 
 const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
-/// The releases that have an archive and events.
+/// The releases that have an archive (the log at a backup target) and CDC events.
 const WITH_ARCHIVE: &[&str] = RELEASES.split_at(1).1;
 
 /// The releases that have encryption, and the present `/db/digest`.
@@ -23,13 +24,13 @@ const WITH_VAULT: &[&str] = RELEASES.split_at(2).1;
 /// The releases that have `quorlited init`, idempotency keys, locks and mirrors.
 const WITH_INIT: &[&str] = RELEASES.split_at(3).1;
 
-/// The releases whose cluster keeps users, settings and targets, and that have a local past.
+/// The releases whose cluster stores users, settings and backup targets, and that have an undo log.
 const WITH_CLUSTER_STATE: &[&str] = RELEASES.split_at(4).1;
 
 /// The releases whose data has the node `corrected`.
 const WITH_CORRECTIONS: &[&str] = RELEASES.split_at(5).1;
 
-/// The releases whose data lacks the node `replayed` and its dump.
+/// The releases whose data does not have the node `replayed` and its dump.
 const WITHOUT_REPLAY: [&str; 2] = ["0.3.0", "0.4.0"];
 
 const FIRST: &str = include_str!("../releases/first.sql");
@@ -38,13 +39,14 @@ const SECOND: &str = include_str!("../releases/second.sql");
 fn unpack(release: &str) -> TempDir {
     let path = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
-    // The crate `tar` drops the nanoseconds by which a node of 0.1.0 knows its database.
+    // The crate `tar` drops the nanoseconds of file times, by which a node of 0.1.0 recognises its
+    // database.
     let unpacked = Command::new("tar").args(["-xozf", &path, "-C"]).arg(folder.path()).status();
     assert!(unpacked.expect("tar runs").success(), "the release has its data");
     folder
 }
 
-/// What plain SQLite makes of the SQL.
+/// Returns the contents of the database that plain SQLite creates from `sql`.
 fn truth(folder: &Path, sql: &str) -> Vec<String> {
     let path = folder.join("truth.db");
     database::create(&path, sql);
@@ -174,7 +176,7 @@ fn a_log_and_a_dump_give_the_values_that_the_release_had_drawn() {
     }
 }
 
-/// Runs the client in `folder`, as a user whose password is stored there.
+/// Runs the client in `dir`, as a user whose password is stored there.
 fn run_as(user: &str, server: &Server, folder: &Path, words: &[&str]) -> RunOutput {
     let password =
         fs::read_to_string(folder.join(format!("{user}.password"))).expect("it is there");
@@ -209,11 +211,11 @@ fn a_cluster_keeps_its_users_settings_local_past_and_target() {
         let folder = stored.path();
         let options =
             Options::default().directory(&folder.join("managed")).flags(&["-node-id", "2"]);
-        // The target's path begins at the working folder.
+        // The target's path is relative to the working directory.
         let server = options.starter(&["env", "-C", folder.to_str().unwrap()]).start();
         let admin = |words: &[&str]| run_as("admin", &server, folder, words).expect();
 
-        // The node has no key to its archive, so only the local past has these rows.
+        // The node cannot decrypt its archive, so only the undo log has these rows.
         let mistake = fs::read(folder.join("mistake.json")).unwrap();
         let mistake: Value = serde_json::from_slice(&mistake).unwrap();
         admin(&["revert", &mistake["raft_index"].to_string()]);

@@ -1,5 +1,5 @@
-//! Replaying a node's log elsewhere gives the same rows and pages, despite a different time,
-//! different batches and restarts.
+//! Tests that replaying a node's log on another node produces the same rows and pages, despite a
+//! different time, different batches and restarts.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::support::{Random, database};
 const WRITERS: u64 = 8;
 const REQUESTS: u64 = 60;
 
-/// Kills while the other node applies the log.
+/// The number of kills while the second node applies the log.
 const KILLS: u64 = 6;
 
 const PAGE: usize = 4096;
@@ -85,7 +85,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// All rows of all tables, hidden ones too.
+/// Returns all rows of all tables, including hidden tables.
 fn rows(server: &Server) -> Vec<Value> {
     let tables = "SELECT name FROM sqlite_schema WHERE rootpage > 0 AND type = 'table' ORDER BY 1";
     let mut all = vec![server.query("SELECT * FROM sqlite_schema ORDER BY rootpage, name")];

@@ -1,5 +1,5 @@
-//! A scrub finds flipped bits, reports them until the database is replaced, and never flags a
-//! healthy database.
+//! Tests the scrub, a node's check of its whole database for corruption. It finds flipped bits,
+//! reports them until the database is repaired or replaced, and never flags a healthy database.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use crate::support::server::{Options, Server};
 /// Disables the scrub rate limit.
 const FAST: [&str; 2] = ["-scrub-rate", "0"];
 
+/// The text of the row that the tests corrupt in the database file.
 const NEEDLE: &str = "a row that nobody will ever write again";
 
 fn with_rows(flags: &[&str]) -> Server {
@@ -125,7 +126,8 @@ fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
     rot_needle(&server);
     scrub(&server);
     server.terminate(rustix::process::Signal::TERM);
-    // Without checksums, only the mark shows that some page has changed.
+    // Without the page checksums, only the checkpoint record (`db/mark`) shows that some page has
+    // changed.
     std::fs::remove_file(server.directory().join("db/sums")).expect("checksums were kept");
     server.spawn();
     eventually("it leads again", Duration::from_secs(60), || {
@@ -168,7 +170,8 @@ fn a_backup_file_heals_a_page_and_later_writes_stay() {
         .fails(4, "changed since that backup");
 }
 
-/// A node flushes its cache after a pause.
+/// Waits until a row of `table` is in the database files. A node flushes its cache after a pause in
+/// the writes.
 fn await_row_in_files(server: &Server, table: &str) {
     let (path, flags) =
         (corrupt::database_in(server.directory()), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY);
@@ -256,7 +259,8 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     let at = page.expect("the row is there") * 4096;
     // Corrupt the cell count, so that SQLite reads garbage as a cell.
     corrupt::flip(&path, at + 3);
-    // This is the mark of an older release, which has no seal.
+    // Rewrite the checkpoint record (`Mark`) as an older release wrote it, without the sum over the
+    // page checksums.
     let folder = server.directory().join("db");
     quorlite::db::mark::Mark::read(&folder).unwrap().write(&folder).unwrap();
     server.start();
@@ -344,7 +348,7 @@ fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
     let good = server.get("/db/backup").body;
     server.kill9();
     rot_needle(&server);
-    // An old frame would give the page back.
+    // Remove the WAL, because an old frame in it would restore the page.
     std::fs::remove_file(quorlite::db::wal::path_of(&corrupt::database_in(server.directory())))
         .ok();
     let [directory, file] = [server.directory(), &server.scratch().join("rescued.db")]

@@ -1,4 +1,5 @@
-//! The log holds no value that never reached the database. Each such value here has `SECRET`.
+//! Tests that the Raft log holds no value that never reached the database, such as the parameter of
+//! a read or of a failed write. Every such value in these tests contains `SECRET`.
 
 use std::fs;
 
@@ -14,7 +15,7 @@ fn start(flags: &[&str]) -> Server {
     server
 }
 
-/// The words in the files of the log that begin with `SECRET`.
+/// Returns each occurrence of `SECRET` in the Raft log's files, with the text that follows it.
 fn secrets(server: &Server) -> Vec<String> {
     let files = fs::read_dir(server.directory().join("raft")).expect("there is a log");
     let read = |file: std::io::Result<fs::DirEntry>| fs::read(file?.path());
@@ -100,12 +101,13 @@ fn what_was_rolled_back_or_never_ran_is_left_out() {
     assert_eq!(server.value("SELECT count(*) FROM t"), 2);
 }
 
-/// SQLite writes such a transaction to free pages before it ends, and does not restore those.
+/// SQLite spills a large transaction into free pages before it ends, and does not restore those
+/// pages on a rollback.
 #[test]
 fn a_large_transaction_that_fails_changes_no_page() {
     let server = start(&[]);
     server.execute(&["CREATE TABLE u AS SELECT zeroblob(9000000) a", "DELETE FROM u"]);
-    // Otherwise a pause could compact the large log between the two looks at the history.
+    // Compact the large log now, or a pause could compact it between the two reads of the history.
     server.request("POST", "/snapshot?trailing_logs=0", &[], b"");
     let (before, history) = (server.get("/db/backup").body, server.get("/db/history").json());
     let large = json!(["INSERT INTO u VALUES(replace(hex(zeroblob(1400000)), '00', ?))", "SECRET"]);

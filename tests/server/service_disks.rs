@@ -1,4 +1,5 @@
-//! Tests how the installed service deals with disks. `scripts/try-systemd` does so on real systemd.
+//! Tests how the installed service handles mounted and unmounted disks. `scripts/try-systemd` tests
+//! the same on real systemd.
 
 use std::process::Command;
 
@@ -6,8 +7,9 @@ use super::installing::shell;
 use crate::support::server::free_port;
 use crate::support::skipping::{lacks, skip};
 
-/// Runs a script in a mount namespace of its own. `start` there waits for a new server, which it
-/// runs through the command in its arguments.
+/// Runs a shell script in its own mount namespace. In the script, `start` launches a server,
+/// optionally through the wrapper command in its arguments, and waits until it is ready. `fails`
+/// asserts that a command fails, and saves its output in the file `said`.
 fn run_with_own_mounts(script: &str) {
     let unshared = Command::new("unshare").args(["-m", "true"]).output();
     if !unshared.is_ok_and(|output| output.status.success()) {
@@ -44,7 +46,7 @@ fn the_unit_neither_pins_disks_nor_gives_up() {
         assert!(has(wanted), "{wanted}");
     }
     assert!(!has("StateDirectory="), "it refuses a link");
-    // A boot that included the target would wait for every disk.
+    // If the boot included `quorlite-disks.target`, it would wait for every disk.
     let naming: Vec<_> = unit.lines().filter(|line| line.contains("disks.target")).collect();
     assert!(matches!(naming[..], [line] if line.contains("=ignore-dependencies ")), "{naming:?}");
     let (init, openrc) = (
@@ -165,7 +167,8 @@ fn no_target_is_added_on_a_listed_disk_that_is_not_mounted() {
     );
 }
 
-/// Links are read only outside file systems that may block, which a test of `os::mounts` covers.
+/// Symbolic links are resolved only outside file systems that may block. A test of `os::mounts`
+/// covers that part.
 #[test]
 fn the_main_thread_only_reads_the_links_of_a_target() {
     if lacks("strace") {

@@ -1,6 +1,9 @@
-//! Many clients send ordinary and greedy requests to nodes with little memory and a small disk.
+//! A stress test of the memory budget: many clients send ordinary and resource-hungry requests to
+//! nodes with little memory and a small disk. No node may exceed its budget or lose an acknowledged
+//! write.
 //!
-//! `SMALL_BOX_SEED` chooses the requests. The disks need root. Without it they have no limit.
+//! `SMALL_BOX_SEED` seeds the choice of requests. Mounting the small disks needs root. Without
+//! root, disk space is not limited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -99,11 +102,12 @@ struct ClientResults {
     written: BTreeMap<u64, u64>,
     /// The rows of each write that may or may not have happened.
     doubtful: BTreeMap<u64, u64>,
-    /// Writes that were refused with a status that says that nothing was done.
+    /// Writes that were refused with a status which guarantees that nothing was written.
     refused: BTreeSet<u64>,
-    /// How often each status came. 0 is a closed connection, 1 a 200 with an error.
+    /// How often each status occurred. 0 stands for a closed connection, and 1 for a 200 with an
+    /// error.
     statuses: BTreeMap<u16, u64>,
-    /// Requests for the status that were sent again, because their connection was closed.
+    /// The number of `/status` requests that were sent again because their connection was closed.
     resent: u64,
 }
 
@@ -119,7 +123,7 @@ fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> ClientRes
         // The node may close the connection before it has read a body that is too large.
         let mut reply = client.request(method, &target, &[], body.unwrap_or_default().as_bytes());
         // At its limit, a node closes an idle connection even if a request is on its way. A client
-        // then repeats a GET (RFC 9112, section 9.3.1). `judge` accepts no other cause.
+        // then repeats a GET (RFC 9112, section 9.3.1). `check_resent` accepts no other cause.
         if reply.is_err() && target.starts_with("/status") {
             seen.resent += 1;
             client = connect();
@@ -161,8 +165,8 @@ fn start(budget: u64, disk: Option<&Disk>, leader: Option<&Server>) -> Server {
     }
 }
 
-/// Every acknowledged write is on this node once, and can be read. No refused one is there.
-/// Any other is there once and whole, or not at all.
+/// Asserts that this node has every acknowledged write exactly once, and no refused write. A write
+/// with an unknown outcome must be there once and completely, or not at all.
 fn check_rows(node: &Server, seen: &ClientResults) {
     let ask = |sql: &str| node.post("/db/query?level=none", &json!([sql]));
     let counts = ask("SELECT request, count(*) FROM acks GROUP BY 1").json();
@@ -178,7 +182,7 @@ fn check_rows(node: &Server, seen: &ClientResults) {
     assert!(seen.refused.iter().all(|request| !found.contains_key(request)), "a refused write");
 }
 
-/// A status may go unanswered only because its connection has made room for another.
+/// Asserts that `/status` requests went unanswered only because their connections were evicted.
 fn check_resent(nodes: &[Server], resent: u64) {
     let of = |node: &Server| {
         let count = node.get("/debug/vars").json()["listener"]["connections_evicted"].as_u64();
@@ -189,7 +193,8 @@ fn check_resent(nodes: &[Server], resent: u64) {
     assert!(resent <= evicted, "a connection was closed without an eviction");
 }
 
-/// Runs the load on nodes with these budgets in MiB. The first one leads at the start.
+/// Runs the load on nodes with these budgets in MiB, and checks the results. The first node leads
+/// at the start.
 fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     let seed = environment_number("SMALL_BOX_SEED", 1);
     let disks: Vec<_> = budgets.iter().map(|_| Disk::mount(disk_megabytes)).collect();
@@ -225,7 +230,7 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
             Some(leader.post(target, &json!([sql]))).filter(Reply::is_success)
         })
     };
-    // A leader with a full disk hands over, so the first node may lag like any other.
+    // A leader with a full disk transfers its leadership, so the first node may lag like any other.
     let last = write("DELETE FROM ballast").json()["raft_index"].as_u64().expect("an index");
     let applied = |node: &Server| node.get("/status?key=store.raft.applied_index").json().as_u64();
     for node in &nodes {

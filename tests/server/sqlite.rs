@@ -1,4 +1,5 @@
-//! What differs from a connection of one's own: settings of the server, and the file's layout.
+//! Tests where the server differs from a private SQLite connection: server-wide settings, changes
+//! of the file layout (page size and auto-vacuum), and a restore over a corrupt file.
 
 use rustix::process::Signal;
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! The ready, watchdog and stopping notifications to a supervisor, over a real socket.
+//! Tests the ready, watchdog and stopping notifications to a supervisor such as systemd, over a
+//! real socket. Also tests the permissions of the data directory.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt;
@@ -141,7 +142,7 @@ fn mode(path: &Path) -> u32 {
         & 0o777
 }
 
-/// Collects all files and folders under `folder`.
+/// Collects all files and directories under `dir`.
 fn walk(folder: &Path, found: &mut Vec<std::path::PathBuf>) {
     for entry in std::fs::read_dir(folder).expect("the folder can be read") {
         let path = entry.expect("the folder can be read").path();

@@ -1,4 +1,5 @@
-//! A bit that flips in a temporary file fails the request. It reaches no row, result or backup.
+//! Tests that a bit that flips in a temporary file fails the request, and never reaches a row, a
+//! result or a backup.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! The files of the local past: what they outlast, when they go, and that they cost no write.
+//! Tests the files of the undo log, from which a node reconstructs recent states of its database:
+//! what they survive, when they are deleted, and that they never make a write fail.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +11,7 @@ use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::{Options, START_MAX, Server};
 
-/// Returns the entry.
+/// Executes `sql` and returns the index of its log entry.
 fn write(server: &Server, sql: &str) -> u64 {
     let reply = server.post("/db/execute?raft_index&fail", &json!([sql]));
     reply.json()["raft_index"].as_u64().unwrap_or_else(|| panic!("{sql}: {}", reply.text()))
@@ -26,7 +27,8 @@ fn overwrite(server: &Server, bytes: u32) -> u64 {
     write(server, &format!("UPDATE t SET n = n + 1, b = randomblob({bytes})"))
 }
 
-/// The number in the row before an entry, unless that moment is refused.
+/// Returns the value of `n` as of just before `entry`, or `None` if the node no longer has that
+/// state.
 fn before(server: &Server, entry: u64) -> Option<u64> {
     let reply = server.get(&format!("/db/query?q=SELECT+n+FROM+t&before={entry}"));
     let number = || reply.json()["results"][0]["values"][0][0].as_u64().expect("a number");

@@ -1,4 +1,4 @@
-//! What becomes of other requests during a long write.
+//! Tests what happens to other requests during a long write.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn count_to(end: u64) -> String {
     )
 }
 
-/// Sends a write with a short timeout.
+/// Sends a write with a short timeout. Returns whether it was dropped without being applied.
 fn is_dropped(server: &Server) -> bool {
     let reply = server.post("/db/execute?timeout=20ms", &json!(["INSERT INTO t VALUES(1)"]));
     let is_dropped = reply.status() == 503 && reply.text().contains("nothing was written");
@@ -52,7 +52,8 @@ fn a_write_that_cannot_begin_within_its_timeout_is_never_applied() {
 fn a_linearizable_read_does_not_wait_behind_a_strong_read() {
     let server = server();
     let (mut long, mut readers) = (server.client(), Vec::new());
-    // Behind a write that may commit, a strong read would wait before it has an entry.
+    // Run the long write inside an open transaction. Behind a write that may commit, a strong read
+    // would wait before it even gets a log entry.
     let step = |baton: &Value, sql: &str| json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql}}]});
     let open = server.post("/v2/pipeline", &step(&Value::Null, "BEGIN IMMEDIATE")).json();
     let endless = step(&open["baton"], &count_to(1 << 60)).to_string();

@@ -1,4 +1,5 @@
-//! The parameters for shell scripts: `format`, `fail` and `watch`.
+//! Tests the query parameters for shell scripts that use a plain HTTP client such as wget:
+//! `format`, `fail` and `watch`.
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -10,7 +11,7 @@ use crate::support::server::{Options, START_MAX, Server, basic};
 
 const ALL: &str = "/db/query?q=SELECT+*+FROM+t";
 
-/// Gives `count` rows, and then an error.
+/// Returns a query that yields `count` rows and then fails.
 fn failing_after(count: u32) -> String {
     format!(
         "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n) \

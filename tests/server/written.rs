@@ -1,4 +1,5 @@
-//! An idle node writes nothing to disk, and `/status` accounts for the writes of a busy one.
+//! Tests that an idle node writes nothing to disk, and that `/status` accounts for the writes of a
+//! busy node.
 
 use std::time::Duration;
 

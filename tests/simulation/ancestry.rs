@@ -1,7 +1,9 @@
-//! The true ancestry of every entry, and the invariants that hold even after disk images.
+//! Records the true ancestry of every log entry in the Raft simulation, and checks the invariants
+//! that hold even after a node is restored from a disk image.
 //!
-//! Terms and indexes repeat after an image is restored, and leadership ids are what is being
-//! tested. So the simulation gives each created entry a serial number and records its predecessor.
+//! After such a restore, terms and indexes repeat, so they no longer identify an entry. The core
+//! tells such entries apart by leadership ids, but those are what is being tested. The simulation
+//! therefore gives each created entry a serial number and records its predecessor.
 
 use super::super::message::{Message, Payload};
 use super::super::types::{Index, NodeId};
@@ -14,7 +16,7 @@ pub(super) type Serial = usize;
 #[derive(Debug)]
 pub(super) struct Ancestry(Vec<(Index, Serial)>);
 
-/// The last entry of a message's sender, and the last one that it had applied.
+/// The last entry in the log of a message's sender, and the last entry that the sender had applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SenderLog {
     pub(super) last: Serial,
@@ -73,7 +75,7 @@ impl World {
         );
     }
 
-    /// Checks that a fork which `id` has just reported is real.
+    /// Checks that a fork (conflicting committed entries) that `id` has just reported is real.
     pub(super) fn check_fork(&mut self, id: &NodeId, leader: SenderLog) {
         assert!(self.has_restored_image, "{id} reports a fork, and no image was restored");
         let node = &self.nodes[id];

@@ -1,4 +1,6 @@
-//! Simulated clients. Each makes one call at a time and records the result.
+//! The clients of the Raft simulation. Each makes one call at a time (a read, write or
+//! compare-and-swap of a register) and records the result in the history, which is checked for
+//! linearizability at the end of the run.
 
 use super::super::message::Content;
 use super::super::types::NodeId;
@@ -11,7 +13,7 @@ pub(super) struct Client {
     id: u64,
     /// The presumed leader.
     leader: Option<NodeId>,
-    /// The pending call, and the highest acknowledged index when it began.
+    /// The pending call: its id, its operation, and the highest acknowledged index when it began.
     waits_for: Option<(u64, Operation, u64)>,
     calls: u64,
     /// The key and value of the last read.
@@ -23,7 +25,7 @@ impl Client {
         Self { id, leader: None, waits_for: None, calls: 0, seen: None }
     }
 
-    /// Returns the key of call `name` if it is this client's pending call.
+    /// Returns the key of call `call_id` if it is this client's pending call.
     pub(super) fn key_of(&self, name: u64) -> Option<u64> {
         let (_, operation, _) = self.waits_for.as_ref().filter(|(waits, ..)| *waits == name)?;
         Some(operation.key)
@@ -136,6 +138,8 @@ impl World {
         }
     }
 
+    /// Ends a pending call and schedules the client's next one. `answer` is `None` for a rejected
+    /// call, which is left out of the history.
     fn finish(&mut self, name: u64, answer: Option<Answer>, from: Option<&NodeId>) {
         let is_it =
             |client: &Client| client.waits_for.as_ref().is_some_and(|(waits, ..)| *waits == name);

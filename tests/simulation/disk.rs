@@ -1,4 +1,5 @@
-//! A simulated disk, written in steps that a crash can interrupt.
+//! The disk of a node in the Raft simulation. It is written in steps, so that a crash can interrupt
+//! a write between any two.
 
 use std::collections::{BTreeMap, BTreeSet};
 

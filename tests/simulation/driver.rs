@@ -1,4 +1,10 @@
-//! The simulated driver, which carries out a core's output in a safe order.
+//! The driver of the Raft simulation. A Raft core does no I/O: it returns a `Ready` that lists what
+//! to save, send and apply. This file does that work for a simulated node, in place of the real
+//! consensus and writer threads.
+//!
+//! Messages are sent immediately. Disk writes are queued and complete after a random delay, and the
+//! core learns of their completion later still. Entries are applied only after the writes of their
+//! `Ready` and of all earlier ones are durable. Each step calls the checks in `invariants`.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +42,8 @@ impl World {
         let snapshot = state.as_ref().map(|state| state.history.clone());
         let mut provenance = Provenance { tag: Some(tag), snapshot, ..Provenance::default() };
         if let Payload::Append { prev, entries: heads, .. } = &mut message.payload {
-            // Accept an entry that refers to a detached body only if the node has that body.
+            // Accept an entry that refers to a detached body (a large payload that is sent
+            // separately) only if the node has that body.
             let is_held = |entry: &Entry| {
                 let body = entry.command.as_ref().and_then(|command| command.body);
                 body.is_none_or(|body| node.disk.bodies.contains(&body))

@@ -1,4 +1,6 @@
-//! Fault injection: crashes, pauses, clock jumps, and stalled, full, forgetful or lost disks.
+//! Injects faults into the Raft simulation: crashes, pauses, clock jumps, and disks that stall,
+//! fill up, lose synced entries or are wiped. Each kind of fault in the run's `Plan` schedules its
+//! own next occurrence until healing begins.
 
 use std::collections::BTreeSet;
 
@@ -134,7 +136,8 @@ impl World {
         self.at(delay, Event::Restart { machine });
     }
 
-    /// Drops the last entries of a stopped node, as far as another disk has them.
+    /// Drops up to 30 entries from the end of a stopped node's log, but only entries that another
+    /// disk still has.
     pub(super) fn lose_entries(&mut self, id: &NodeId) {
         for _ in 0..self.random.between(1, 30) {
             let disk = &self.nodes[id].disk;

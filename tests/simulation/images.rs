@@ -1,8 +1,10 @@
-//! Takes disk images and restores any subset of disks from them.
+//! A fault of the Raft simulation: takes images of the nodes' disks, and later restores any subset
+//! of the disks from them.
 //!
-//! An image can cost acknowledged writes, so Raft's usual invariants end with the first restore.
-//! Those of `ancestry` remain. When all faults have stopped, each member must have its leader's
-//! state or report a fork. If there is no leader, `Elector::can_win` must have predicted that.
+//! Restoring an image can lose acknowledged writes, so Raft's usual invariants are not checked
+//! after the first restore. Those of `ancestry` still are. When all faults have stopped, each
+//! member must have its leader's state or report a fork (conflicting committed entries). If there
+//! is no leader, `Elector::can_win` must have predicted that.
 
 use super::super::core::Core;
 use super::super::stalemate::Elector;
@@ -25,7 +27,8 @@ impl World {
                 let node = self.node(&id);
                 node.images.push(node.disk.clone());
             } else if restores && others_stop && self.random.chance(600) {
-                // The images can then elect a leader without the members that know better.
+                // The restored nodes can then elect a leader without the members that have newer
+                // logs.
                 self.stop_for(&id, 8);
             }
         }
@@ -83,7 +86,8 @@ impl World {
         let voters = self.nodes[id].core.as_ref().expect("all run").configuration().voters();
         let elector = |voter: &NodeId| {
             let core = self.nodes[voter].core.as_ref().filter(|core| !core.is_removed)?;
-            // A node in doubt votes only after all voters have asked it.
+            // A node that may have lost entries or its vote only votes after all voters have asked
+            // it.
             let is_up = |other: &NodeId| self.nodes[other].is_up();
             let (log, is_in_doubt) = (core.log_summary(), core.is_in_doubt());
             (!is_in_doubt || voters.iter().all(is_up)).then_some(Elector { log, is_in_doubt })

@@ -1,4 +1,5 @@
-//! Plants bugs one at a time and checks that the simulation finds each.
+//! Tests the Raft simulation itself: injects known bugs one at a time, and requires the simulation
+//! to find each.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

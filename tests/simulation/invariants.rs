@@ -1,5 +1,9 @@
-//! Invariants checked after every step (Raft paper, figure 3; thesis, chapters 3 to 6). A violation
-//! panics.
+//! The invariants that the Raft simulation checks after every step (Raft paper, figure 3; thesis,
+//! chapters 3 to 6). A violation panics.
+//!
+//! `Invariants` records what has happened on all nodes, and each check compares one node with that
+//! record. Most checks end once a node has been restored from a disk image, because Raft's
+//! guarantees no longer hold then (see `images`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +24,7 @@ pub(super) struct Invariants {
     chains: BTreeMap<EntryId, u64>,
     /// All committed entries, from index 1.
     committed: Vec<EntryId>,
-    /// The state after each index.
+    /// The digest of the state after each index.
     digests: BTreeMap<Index, u64>,
     /// The index at which each call was applied.
     placed: BTreeMap<u64, Index>,
@@ -47,6 +51,7 @@ pub(super) struct Before {
 }
 
 impl Invariants {
+    /// Records the first entry of the cluster as committed.
     pub(super) fn found(&mut self, first: EntryId, entry: &Entry, digest: u64) {
         self.chains.insert(first, entry.hash(0));
         self.committed.push(first);
@@ -159,7 +164,7 @@ impl World {
         assert!(leader == id, "two leaders in term {term}: {leader} and {id}");
         let core = self.nodes[id].core.as_ref().expect("it leads");
         let from = core.log_start().index;
-        // A leader of an outdated term may lack entries committed in later terms.
+        // A leader of an outdated term may be missing entries that were committed in later terms.
         let is_latest =
             self.invariants.leaders.last_key_value().is_some_and(|(last, _)| *last == term);
         let to = if is_latest { self.invariants.committed.len() as Index } else { 0 };
@@ -268,7 +273,7 @@ impl World {
         }
     }
 
-    /// Checks that the state a message vouches for is durable when it is sent.
+    /// Checks that the term, vote or entries that a message reports are durable when it is sent.
     pub(super) fn check_promise(&mut self, id: &NodeId, to: &NodeId, message: &Message) {
         let node = &self.nodes[id];
         let durable = &node.disk.hard_state;

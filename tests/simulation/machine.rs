@@ -1,4 +1,5 @@
-//! The state machine: registers, and a digest of all applied entries.
+//! The replicated state machine of the Raft simulation, which stands in for the database: a map of
+//! registers, and a digest of all applied entries.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ pub(super) struct Command {
     pub(super) name: u64,
     pub(super) key: u64,
     pub(super) call: Call,
-    /// The detached body that the command refers to, if any.
+    /// The detached body (a large payload that is sent separately from the entry) that the command
+    /// refers to, if any.
     pub(super) body: Option<u64>,
 }
 
@@ -26,8 +28,9 @@ pub(super) struct Entry {
     pub(super) term: Term,
     pub(super) content: Content,
     pub(super) command: Option<Command>,
-    /// The id in a no-op.
+    /// In a no-op entry, the random id of the leadership that the entry begins.
     pub(super) leadership: LeadershipId,
+    /// Identifies the entry for the checks in `ancestry`.
     pub(super) serial: Serial,
 }
 

@@ -1,4 +1,5 @@
-//! The simulated network, which drops, duplicates, delays and reorders packets and cuts links.
+//! The network of the Raft simulation, which drops, duplicates, delays and reorders packets, and
+//! cuts links.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,7 @@ pub(super) enum Packet {
     Body(u64),
 }
 
+/// A Raft message with the entries or the snapshot (`state`) that it carries.
 #[derive(Clone, Debug)]
 pub(super) struct Envelope {
     pub(super) message: Message,
@@ -26,7 +28,7 @@ pub(super) struct Envelope {
     pub(super) sender: SenderLog,
 }
 
-/// Which machine cannot send to which.
+/// The links that are cut, as pairs of the sending and the receiving machine.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cuts(pub(super) BTreeSet<(usize, usize)>);
 

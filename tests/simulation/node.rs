@@ -1,4 +1,4 @@
-//! One simulated node: a core, its driver's state and its disk.
+//! One node of the Raft simulation: its core, the state of its driver, and its disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -36,25 +36,27 @@ pub(super) struct Node {
     pub(super) is_dead: bool,
     /// The entries that the disk has lost after they were synced.
     pub(super) lost: BTreeSet<EntryId>,
-    /// The log as the core has it, with bodies.
+    /// The core's view of the log, including entries that are not durable yet, with their commands.
     pub(super) log: BTreeMap<Index, Entry>,
     /// The serial number of the last entry of that log.
     pub(super) last: Serial,
     /// Earlier states of the disk.
     pub(super) images: Vec<Disk>,
-    /// The entries of the last message.
+    /// The entries of the last append message, kept until the core asks to save them.
     pub(super) stash: BTreeMap<EntryId, Entry>,
     /// Received snapshots, by their last entry.
     pub(super) received: BTreeMap<EntryId, Box<Machine>>,
     pub(super) queue: VecDeque<Pending>,
     /// Number of queue items in the current disk write.
     pub(super) writing: usize,
+    /// The number of failed disk writes since the node started.
     pub(super) failures: u64,
     pub(super) state: Machine,
     /// The highest index that may be applied.
     pub(super) commit: Index,
+    /// The term and call id of each proposed entry whose client waits for a response.
     pub(super) waiting: BTreeMap<Index, (Term, u64)>,
-    /// Reads that have received their read index.
+    /// The call ids of reads that have received their read index, with that index.
     pub(super) readable: Vec<(u64, Index)>,
     /// A compaction not yet reported to the core.
     pub(super) compacted: Option<EntryId>,

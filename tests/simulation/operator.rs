@@ -1,4 +1,5 @@
-//! The simulated operator, who adds, promotes and removes members and transfers leadership.
+//! The operator of the Raft simulation, who adds, promotes and removes members and transfers
+//! leadership.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +24,8 @@ impl World {
         }
     }
 
-    /// Picks the next configuration. Removing dead members comes first. Otherwise, until healing
-    /// starts, it makes a random change that may be invalid.
+    /// Picks the next configuration. Removing dead members comes first. Otherwise, until the faults
+    /// stop, makes a random change that may be invalid.
     fn wanted(&mut self, leader: &NodeId) -> Option<Configuration> {
         let now = self.nodes[leader].core.as_ref()?.configuration().clone();
         let mut voters: BTreeSet<NodeId> = now.voters().clone();

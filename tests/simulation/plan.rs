@@ -6,7 +6,7 @@ use super::random::Random;
 /// Units of time in a tick of an average clock.
 pub(super) const TICK: u64 = 100;
 
-/// The runs of this seed and all higher ones restore disk images.
+/// Runs with this seed or a higher one restore disk images.
 pub(super) const IMAGES_FROM: u64 = 1_000_000_000_000_000;
 
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Plan {
     pub(super) length: u64,
     pub(super) clients: u64,
     pub(super) keys: u64,
-    /// Entries an append carries at most.
+    /// The maximum number of entries in one append.
     pub(super) batch: u64,
     /// This rate and the next two are per thousand messages.
     pub(super) drops: u64,
@@ -35,18 +35,18 @@ pub(super) struct Plan {
     pub(super) jumps: u64,
     pub(super) wipes: u64,
     pub(super) images: u64,
-    /// Writes that a crash interrupts leave a part behind.
+    /// Whether a write that a crash interrupts may partly reach the disk.
     pub(super) is_torn: bool,
-    /// Clocks run at half to double speed.
+    /// Whether clocks run at different speeds, from half to double.
     pub(super) is_uneven: bool,
     pub(super) slow_disks: bool,
-    /// Units of time between two requests of the operator; 0 is never.
+    /// The mean time between two membership changes. 0 disables them.
     pub(super) changes: u64,
     pub(super) transfers: u64,
     /// Entries kept in the log after a checkpoint. `checkpoints` is a rate per thousand writes.
     pub(super) trailing: u64,
     pub(super) checkpoints: u64,
-    /// Commands per thousand that have a detached body.
+    /// Commands per thousand that have a detached body (a payload that is sent separately).
     pub(super) bodies: u64,
 }
 
@@ -89,7 +89,8 @@ impl Plan {
         }
     }
 
-    /// Adds disk images. A term is used twice only if members are also out of touch.
+    /// Adds disk images, and also partitions, because a term is only used twice if members cannot
+    /// reach each other.
     pub(super) fn with_images(self, random: &mut Random) -> Self {
         let timeout = self.timeout();
         let images = random.between(2 * timeout, 8 * timeout);
@@ -97,8 +98,8 @@ impl Plan {
         Self { images, partitions, length: 2 * self.length, ..self }
     }
 
-    /// Whether a crash may cost synced entries. A node that has lost a change of the members would
-    /// not know whom to ask, so the members stay the same in such a run.
+    /// Whether a crash may lose synced entries. This is only allowed in runs with fixed members,
+    /// because a node that has lost a membership change would not know which nodes to ask.
     pub(super) fn has_losses(&self) -> bool {
         self.voters > 1 && self.changes == 0 && self.wipes == 0
     }

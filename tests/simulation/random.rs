@@ -1,4 +1,4 @@
-//! The seeded random number generator of a run.
+//! The seeded random number generator of the simulations, which makes each run reproducible.
 
 /// A splitmix64 generator (Steele, Lea and Flood, 2014).
 #[derive(Clone, Debug)]
@@ -19,12 +19,12 @@ impl Random {
         self.next() % limit
     }
 
-    /// From `low` to `high`, both included.
+    /// Returns a number from `low` to `high`, inclusive.
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True this many times in a thousand.
+    /// Returns true with a probability of `permille` in a thousand.
     pub(super) fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
@@ -35,7 +35,7 @@ impl Random {
     }
 }
 
-/// Spreads a number over all bits.
+/// Scrambles the bits of a number, as the last step of splitmix64 does.
 pub(super) fn mix(mut number: u64) -> u64 {
     number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

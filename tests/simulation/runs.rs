@@ -1,4 +1,5 @@
-//! Runs of many seeds.
+//! The tests of the Raft simulation. Each runs many seeds, and also checks that every kind of fault
+//! has occurred. `scripts/simulate` repeats one seed or runs for a given time.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,17 +12,18 @@ use std::time::{Duration, Instant};
 use super::plan::IMAGES_FROM;
 use super::world::{Memory, World};
 
-/// Numbers of seeds for `cargo test` and for `scripts/check --release`. Each run meets every fault.
+/// The numbers of seeds for `cargo test` and for `scripts/check --release`. Each is enough for
+/// every fault to occur.
 const SHORT_SEEDS: u64 = 40;
 const LONG_SEEDS: u64 = 300;
 
-/// Few runs use a term twice, so these need more seeds.
+/// The number of seeds with disk images. It is higher because few runs use a term twice.
 const IMAGE_SEEDS: u64 = 120;
 
 /// Worker threads, few enough for small machines.
 const THREADS: u64 = 2;
 
-/// One in this many seeds is run twice.
+/// One in this many seeds is run twice, to check that the simulation is deterministic.
 const TWICE: u64 = 50;
 
 /// Events that must each occur at least once across the seeds.
@@ -60,7 +62,7 @@ const FAULTS: [&str; 32] = [
     "writes refused",
 ];
 
-/// The same for the seeds with disk images.
+/// Events that must each occur at least once across the seeds with disk images.
 const IMAGE_EVENTS: [&str; 7] = [
     "changes of members",
     "forks",

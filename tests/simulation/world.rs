@@ -1,4 +1,9 @@
-//! The event loop of the simulation.
+//! The event loop of the Raft simulation.
+//!
+//! `World` holds all nodes and a queue of events that is ordered by simulated time. Handling one
+//! event schedules further ones. Faults occur until `Event::Heal`, after which the cluster must
+//! elect a leader and converge within fixed deadlines. An event for one node carries the node's
+//! boot count, so that it is ignored if the node has restarted since.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,8 +27,8 @@ use super::random::{Random, chain};
 /// Events remembered for the report of a failure.
 const REMEMBERED: usize = 200;
 
-/// Deadlines in election timeouts after the faults stop: a leader exists, clients stop sending, and
-/// all nodes agree.
+/// Deadlines after the faults stop, in election timeouts. By the first, a leader must exist. At the
+/// second, clients stop sending. By the third, all nodes must agree.
 const HEALED_LEADER: u64 = 15;
 const HEALED_QUIET: u64 = 22;
 const HEALED_END: u64 = 30;
@@ -89,6 +94,7 @@ pub(super) enum Event {
     LastRestart,
 }
 
+/// Descriptions of the latest events, for the report of a failure.
 pub(super) type Memory = Rc<RefCell<VecDeque<String>>>;
 
 pub(super) struct World {
@@ -101,10 +107,11 @@ pub(super) struct World {
     /// Which node runs on each machine.
     pub(super) machines: Vec<NodeId>,
     pub(super) cuts: Cuts,
+    /// Whether the faults have stopped.
     pub(super) is_healing: bool,
     pub(super) invariants: Invariants,
     pub(super) ancestry: Ancestry,
-    /// From then on, only the invariants of `ancestry` and `images` hold.
+    /// Once this is set, only the invariants of `ancestry` and `images` hold.
     pub(super) has_restored_image: bool,
     /// The last leadership id that was handed out.
     pub(super) leaderships: u64,
@@ -286,6 +293,7 @@ impl World {
         }
     }
 
+    /// Whether the node is up and has not restarted since `boot_count` was read.
     pub(super) fn lives(&self, id: &NodeId, life: u64) -> bool {
         self.nodes.get(id).is_some_and(|node| node.life == life && node.is_up())
     }
@@ -298,6 +306,7 @@ impl World {
         super::random::place(self.random.below(self.machines.len() as u64))
     }
 
+    /// Whether the clients have stopped sending, near the end of the run.
     pub(super) fn is_quiet(&self) -> bool {
         self.is_healing && self.now > self.healed_at + HEALED_QUIET * self.plan.timeout()
     }

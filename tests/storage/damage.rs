@@ -1,4 +1,6 @@
-//! Truncates a log segment at every byte, and corrupts every byte.
+//! Tests opening a damaged Raft log, by truncating a segment at every byte and corrupting every
+//! byte. Damage in the last batch may be a torn write, and is truncated. Damage before it must be
+//! refused.
 
 use quorlite::storage::{Entry, Flaw, Log, OpenError};
 
@@ -31,7 +33,8 @@ fn a_file_cut_anywhere_holds_a_prefix() {
     for cut in 0..bytes.len() {
         restore(folder.path(), &[(name.clone(), bytes[..cut].to_vec())].into());
         let opened = Log::open(folder.path(), exact());
-        // A segment is named only after its head and hard state are synced, so this is corruption.
+        // A segment gets its final name only after its head and hard state are synced, so this is
+        // corruption.
         if cut < 112 {
             assert!(is_damaged(&opened), "cut at {cut}");
             continue;

@@ -1,4 +1,5 @@
-//! Pins log format 1 byte by byte. Any change requires a new format version.
+//! Checks format 1 of the Raft log's segments byte by byte. Any change requires a new format
+//! version.
 
 use std::fs;
 
@@ -65,7 +66,7 @@ fn command(term: u64, index: u64, text: &str) -> Entry {
     Entry { id: id(term, index), kind: EntryKind::Command, body: text.as_bytes().into() }
 }
 
-/// Entries 7 to 9, of which 9 is replaced, and 7 compacted.
+/// Returns a segment with entries 7 to 9, in which 9 is then replaced and 7 is compacted.
 fn golden() -> Golden {
     let mut golden = Golden::opening(1);
     assert_eq!(golden.bytes.len(), 112, "the opening has two records");

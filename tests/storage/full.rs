@@ -1,4 +1,4 @@
-//! Simulates a full disk with a file size limit in a child process.
+//! Tests the Raft log on a full disk, which is simulated by a file size limit in a child process.
 
 use quorlite::storage::{Log, LogError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

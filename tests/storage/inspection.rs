@@ -1,4 +1,5 @@
-//! Inspecting a log changes nothing and distinguishes intact, torn and corrupt logs.
+//! Tests that inspecting a Raft log changes nothing, and distinguishes intact, torn and corrupt
+//! records.
 
 use quorlite::raft::EntryKind;
 use quorlite::storage::inspect::{Condition, Piece, inspect};
@@ -6,6 +7,7 @@ use quorlite::storage::{Flaw, Kind};
 
 use crate::storage::support::*;
 
+/// Returns the records that `inspect` lists, and asserts that it has changed no file.
 fn pieces(folder: &std::path::Path) -> Vec<Piece> {
     let before = image(folder);
     let pieces: Vec<_> = inspect(folder).and_then(Iterator::collect).expect("it can be read");

@@ -1,4 +1,5 @@
-//! Tests the log under truncation, bit flips, torn writes, full disks and random operations.
+//! Tests the on-disk Raft log under truncation, bit flips, torn writes, full disks and random
+//! operations.
 
 mod damage;
 mod format;

@@ -1,4 +1,5 @@
-//! Applies random operations to a log and to an in-memory model, which must always agree.
+//! Applies random operations to an on-disk Raft log and to an in-memory model, which must always
+//! agree.
 
 use quorlite::raft::{EntryId, HardState};
 use quorlite::storage::{Entry, Log, Options, ReadError};

@@ -1,4 +1,5 @@
-//! Power cuts: any subset of the sectors of the batch being synced may reach the disk.
+//! Tests the Raft log under power cuts, in which any subset of the sectors of the batch being
+//! synced may reach the disk.
 
 use crate::storage::support::*;
 use quorlite::raft::HardState;
@@ -6,7 +7,8 @@ use quorlite::storage::{Entry, Log, Options};
 
 const SECTOR: usize = 512;
 
-/// A synced state of the log. The states before and after a batch bound the result of a cut.
+/// A synced state of the log. The result of a power cut must lie between the states before and
+/// after the interrupted batch.
 struct SyncedState {
     synced: Vec<Entry>,
     hard_state: HardState,

@@ -1,4 +1,5 @@
-//! Concurrent log readers, memory use and disk use.
+//! Tests reading the Raft log, also concurrently with writes, and the log's use of memory and disk
+//! space.
 
 use quorlite::storage::{Options, ReadError};
 

@@ -1,4 +1,5 @@
-//! Logs in temporary folders, their files as bytes, and a small seeded generator.
+//! Helpers for the tests of the Raft log: entries and options, a log's files as bytes, and a small
+//! seeded generator.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +16,7 @@ pub(crate) fn exact() -> Options {
     Options { ahead_bytes: 0, ..Options::default() }
 }
 
-/// Segments so small that every few entries begin a new one.
+/// Options with segments so small that a new one begins every few entries.
 pub(crate) fn tiny() -> Options {
     Options { segment_bytes: 600, ahead_bytes: 128, recent_bytes_max: 300 }
 }
@@ -48,7 +49,7 @@ pub(crate) fn open(folder: &Path, options: Options) -> (Log, Recovered) {
     Log::open(folder, options).expect("the log opens")
 }
 
-/// All live entries.
+/// Returns all entries that are not compacted.
 pub(crate) fn entries(log: &Log) -> Vec<Entry> {
     let mut all = Vec::new();
     loop {
@@ -61,7 +62,7 @@ pub(crate) fn entries(log: &Log) -> Vec<Entry> {
     }
 }
 
-/// Reads all files in the folder.
+/// Reads all files in the directory.
 pub(crate) fn image(folder: &Path) -> Image {
     let mut files = Image::new();
     for found in fs::read_dir(folder).expect("the folder is there") {
@@ -72,7 +73,7 @@ pub(crate) fn image(folder: &Path) -> Image {
     files
 }
 
-/// Makes the folder hold exactly these files.
+/// Makes the directory hold exactly the files of `image`.
 pub(crate) fn restore(folder: &Path, image: &Image) {
     for name in self::image(folder).into_keys() {
         if !image.contains_key(&name) {
@@ -84,7 +85,7 @@ pub(crate) fn restore(folder: &Path, image: &Image) {
     }
 }
 
-/// The one file of a log that has one segment.
+/// Returns the name and content of the only segment of a log.
 pub(crate) fn only_file(image: &Image) -> (String, Vec<u8>) {
     assert_eq!(image.len(), 1, "one segment was expected");
     let (name, bytes) = image.first_key_value().expect("there is one");

@@ -30,7 +30,7 @@ pub(crate) enum Framing {
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
     pub(crate) status: u16,
-    /// As sent, in order.
+    /// The headers as sent, in order.
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) framing: Framing,
 }

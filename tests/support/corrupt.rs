@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-/// The main file of the database in this data directory.
+/// Returns the most recently modified database file in this data directory.
 pub(crate) fn database_in(directory: &Path) -> PathBuf {
     let entries = fs::read_dir(directory.join("db")).expect("the folder is there");
     let mut paths: Vec<PathBuf> = entries
@@ -15,7 +15,7 @@ pub(crate) fn database_in(directory: &Path) -> PathBuf {
     paths.pop().expect("there is a database")
 }
 
-/// The segment that the log in this data directory writes to.
+/// Returns the Raft log's newest segment in this data directory.
 pub(crate) fn last_segment_in(directory: &Path) -> PathBuf {
     let entries = fs::read_dir(directory.join("raft")).expect("the folder is there");
     let paths = entries.map(|entry| entry.expect("it can be read").path());
@@ -23,7 +23,7 @@ pub(crate) fn last_segment_in(directory: &Path) -> PathBuf {
     segments.max().expect("there is a log")
 }
 
-/// How often the file holds this text.
+/// Counts the occurrences of `text` in the file.
 pub(crate) fn count_text(path: &Path, text: &str) -> usize {
     offsets_of(path, text).len()
 }
@@ -54,7 +54,7 @@ pub(crate) fn flip(path: &Path, at: usize) {
     file.set_modified(time).expect("it is one's own");
 }
 
-/// Writes over the bytes from `at` on.
+/// Overwrites the file's bytes starting at offset `at`.
 pub(crate) fn overwrite(path: &Path, at: usize, bytes: &[u8]) {
     let file = OpenOptions::new().write(true).open(path).expect("it opens");
     let time = modified(&file);
@@ -62,7 +62,8 @@ pub(crate) fn overwrite(path: &Path, at: usize, bytes: &[u8]) {
     file.set_modified(time).expect("it is one's own");
 }
 
-/// Fills the log with `byte`, from the start of the last record that holds `text` to its end.
+/// Fills the Raft log with `byte`, from the start of the last record that contains `text` to the
+/// end of the log.
 pub(crate) fn erase_log_from(directory: &Path, text: &str, byte: u8) {
     let path = last_segment_in(directory);
     let inside = offsets_of(&path, text).pop().expect("the log holds the text");
@@ -72,14 +73,15 @@ pub(crate) fn erase_log_from(directory: &Path, text: &str, byte: u8) {
     overwrite(&path, start, &vec![byte; length - start]);
 }
 
-/// Drops the unsynced end of `mark.spare`, as a power cut may. The WAL then cannot stand in for the
-/// log, whether or not the node had time to write it.
+/// Drops the unsynced end of `mark.spare`, which records the states of the WAL since the last
+/// checkpoint, as a power cut may. Recovery then cannot use the WAL in place of the Raft log,
+/// whether or not the node had time to write to the WAL.
 pub(crate) fn lose_proof_of_wal(directory: &Path) {
     let path = directory.join("db/mark.spare");
     shorten(&path, offsets_of(&path, "\n").get(1).map_or(0, |end| end + 1));
 }
 
-/// Cuts the file to this length.
+/// Truncates the file to this length.
 pub(crate) fn shorten(path: &Path, length: usize) {
     let file = OpenOptions::new().write(true).open(path).expect("it opens");
     let time = modified(&file);

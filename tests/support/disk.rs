@@ -32,17 +32,18 @@ impl Disk {
         self.folder.path()
     }
 
-    /// Bytes that are free.
+    /// Returns the free space in bytes.
     pub(crate) fn free(&self) -> u64 {
         let status = rustix::fs::statvfs(self.path()).expect("it is mounted");
         status.f_bavail * status.f_frsize
     }
 
+    /// Returns the path of the filler file with which `fill` uses up space.
     fn balloon(&self) -> PathBuf {
         self.path().join("balloon")
     }
 
-    /// Fills the disk until at most `leave` bytes are free. It never gives space back.
+    /// Fills the disk until at most `leave` bytes are free. Does nothing if fewer are free already.
     pub(crate) fn fill(&self, leave: u64) {
         let bytes = self.free().saturating_sub(leave);
         let length = usize::try_from(bytes).expect("a small disk");
@@ -55,7 +56,8 @@ impl Disk {
 
     /// Frees the space that `fill` took.
     pub(crate) fn release(&self) {
-        // A process that another test is starting may hold the file open, and with it the space.
+        // Truncate before removing, because a process that another test is starting may hold the
+        // file open, which would keep its space allocated.
         std::fs::write(self.balloon(), "").expect("it can be emptied");
         std::fs::remove_file(self.balloon()).expect("the disk was filled");
     }

@@ -1,6 +1,7 @@
 //! Injects disk and clock faults into a running server, without root.
 //!
-//! The server preloads `faults.c`, which checks for fault files on each sync and wall clock read.
+//! The server preloads `faults.c`. A test starts a fault by creating a file in that server's fault
+//! directory, which the library checks on each sync and wall clock read.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::process::Command;
 
 const SOURCE: &str = include_str!("faults.c");
 
-/// The library, compiled once for all servers of a test.
+/// The preloaded library, compiled once for all servers of a test.
 pub(crate) struct Faults {
     folder: tempfile::TempDir,
 }
@@ -20,7 +21,7 @@ pub(crate) enum Fault {
     Stall,
     /// A sync of the file with this inode blocks.
     Held(u64),
-    /// Reads, writes and syncs block below each folder that holds a file `.hung`.
+    /// Reads, writes and syncs block under each directory that contains a file `.hung`.
     Hang,
     /// Each sync takes this many milliseconds longer.
     Slow(u32),
@@ -30,11 +31,11 @@ pub(crate) enum Fault {
     BadBlock(u64),
     /// The wall clock is off by this many seconds.
     Clock(i32),
-    /// The file system refuses shared writable maps.
+    /// The file system refuses shared writable memory maps.
     Maps,
-    /// Each read behind the first MiB of a spilled or copied file gives one wrong bit.
+    /// Each read past the first MiB of a spilled or copied file returns one flipped bit.
     FlipTemporary,
-    /// The same, but only for a rollback journal.
+    /// Like `FlipTemporary`, but only for a rollback journal.
     FlipJournal,
 }
 
@@ -104,7 +105,7 @@ impl Faults {
         fs::rename(&new, &path).expect("a file can be renamed");
     }
 
-    /// Whether a sync has met [`Fault::Held`].
+    /// Whether [`Fault::Held`] has blocked a sync of the server `name`.
     pub(crate) fn is_holding(&self, name: &str) -> bool {
         self.of(name).join("holding").exists()
     }

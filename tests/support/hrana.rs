@@ -1,4 +1,4 @@
-//! A client of Hrana's pipeline.
+//! A test client for the pipeline endpoint of Hrana, the libSQL protocol for sessions over HTTP.
 
 use std::net::SocketAddr;
 
@@ -6,12 +6,14 @@ use serde_json::{Value, json};
 
 use super::client::{Client, Reply};
 
-/// A session. Each request takes a new connection.
+/// A Hrana session, identified by its baton (the token that each response returns for the next
+/// request). Each request uses a new TCP connection.
 pub(crate) struct Stream {
     pub(crate) address: SocketAddr,
     pub(crate) baton: Value,
     pub(crate) token: Option<String>,
-    /// Whether it says that each session is a new connection, as our own clients do.
+    /// Whether to declare that each session stands for one SQLite connection, as Quorlite's own
+    /// clients do.
     pub(crate) keeps_sessions: bool,
 }
 
@@ -19,7 +21,7 @@ pub(crate) fn execute(sql: &str) -> Value {
     json!({ "type": "execute", "stmt": { "sql": sql } })
 }
 
-/// The rows of a statement's result, with the values of rqlite's JSON.
+/// Converts the rows of a statement's result to plain JSON values, as in rqlite's API.
 pub(crate) fn rows_of(result: &Value) -> Value {
     let value = |it: &Value| match (it["type"].as_str(), it["value"].as_str()) {
         (Some("integer"), Some(digits)) => json!(digits.parse::<i64>().expect("it is decimal")),
@@ -34,7 +36,7 @@ impl Stream {
         Self { address, baton: Value::Null, token: None, keeps_sessions: false }
     }
 
-    /// Another client that has the same baton.
+    /// Returns another client that has the same baton.
     pub(crate) fn copy(&self) -> Self {
         Self { baton: self.baton.clone(), token: self.token.clone(), ..*self }
     }
@@ -70,7 +72,7 @@ impl Stream {
         }
     }
 
-    /// Runs each statement in a request of its own, and returns the last rows.
+    /// Runs each statement in a separate request, and returns the rows of the last one.
     pub(crate) fn all(&mut self, statements: &[&str]) -> Value {
         let run = |sql: &&str| self.run(sql).unwrap_or_else(|code| panic!("{sql}: {code}"));
         statements.iter().map(run).collect::<Vec<_>>().pop().unwrap_or_default()

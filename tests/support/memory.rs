@@ -1,4 +1,4 @@
-//! Measures the memory of a client, and finds the least that a server needs.
+//! Measures a client's memory use, and finds the smallest memory budget that a server accepts.
 
 use std::fs;
 use std::process::Child;
@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use super::server::Options;
 
-/// Polls a child until it exits, and returns the peak of its anonymous memory in bytes.
-/// Code is left out, because that of a debug build is larger than the data and grows with each
-/// feature.
+/// Polls a child until it exits, and returns the peak of its anonymous memory in bytes. Code pages
+/// are excluded, because a debug build's code is larger than its data and grows with each feature.
 pub(crate) fn data_peak(child: &mut Child) -> u64 {
     let path = format!("/proc/{}/status", child.id());
     let mut peak = 0;

@@ -26,8 +26,8 @@ use std::time::{Duration, Instant};
 /// Polling interval of `eventually`.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Sets a flag when dropped. A scope waits for its threads even after a panic, so a failed test
-/// would hang if its threads were not told to stop.
+/// Sets a stop flag when dropped. `std::thread::scope` waits for its threads even after a panic, so
+/// a failed test would hang unless those threads were signalled to stop.
 pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -36,7 +36,8 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Runs a test in a process of its own, for a test that limits or measures its whole process.
+/// Runs the current test in a separate process, for a test that limits or measures its whole
+/// process.
 pub(crate) fn alone(test: impl FnOnce()) {
     const CHILD: &str = "QUORLITE_TEST_ALONE";
     if std::env::var_os(CHILD).is_some() {
@@ -50,7 +51,7 @@ pub(crate) fn alone(test: impl FnOnce()) {
     assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
 }
 
-/// Polls `look` until it returns `Some`. Panics with `what` after `deadline`.
+/// Polls `probe` until it returns `Some`. Panics with `what` after `deadline`.
 pub(crate) fn eventually<T>(
     what: &str,
     deadline: Duration,
@@ -62,13 +63,14 @@ pub(crate) fn eventually<T>(
             return found;
         }
         assert!(begin.elapsed() < deadline, "{what}: not within {deadline:?}");
-        // A long wait looks less often, which leaves the processor to the servers.
+        // Poll less often as the wait grows, to leave the CPU to the servers.
         std::thread::sleep((begin.elapsed() / 10).clamp(LOOK_EVERY, 10 * LOOK_EVERY));
     }
 }
 
-/// Gives all threads of a server the priority of the test, which only root may do. A scrub runs at
-/// the lowest priority, so it takes minutes on a busy machine.
+/// Raises all threads of a server to the test's priority, because a scrub (the server's background
+/// corruption check) runs at the lowest priority and takes minutes on a busy host. Only root may do
+/// this, and failures are ignored.
 pub(crate) fn hurry(pid: u32) {
     let own = rustix::process::getpriority_process(None).expect("a thread has a priority");
     for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
@@ -89,18 +91,18 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A place in a list of this length.
+    /// Returns a random index into a list of this length.
     pub(crate) fn place(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).expect("it is below a usize")
     }
 
-    /// A number below `bound`, which is at least 1.
+    /// Returns a random number below `bound`, which must be at least 1.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 }
 
-/// A number from the environment, for runs longer than the usual ones.
+/// Reads a number from an environment variable, so that a test can be run longer than by default.
 pub(crate) fn environment_number(name: &str, default: u64) -> u64 {
     let Ok(text) = std::env::var(name) else { return default };
     text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"))

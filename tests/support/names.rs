@@ -1,7 +1,8 @@
-//! Undoes file and folder creations, renames and removals whose parent folder was not synced.
+//! The part of the power cut simulation in `synced` that undoes creations, renames and removals
+//! whose parent directory was not synced.
 //!
-//! File systems preserve the order of changes within a folder, so each folder loses a random number
-//! of its latest changes.
+//! File systems preserve the order of changes within a directory, so each directory loses a random
+//! number of its latest changes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,8 @@ pub(super) enum NameChangeKind {
 }
 
 impl NameChangeKind {
-    /// Converts the kind field of a journal record.
+    /// Converts the kind field of a journal record. Returns `None` if the record is not a directory
+    /// change.
     pub(super) fn of(kind: u64) -> Option<Self> {
         match kind {
             10 => Some(Self::Made),
@@ -34,7 +36,7 @@ pub(super) struct Change {
     pub(super) sequence: u64,
     pub(super) change_kind: NameChangeKind,
     pub(super) path: PathBuf,
-    /// Where a renamed file was before.
+    /// The previous path of a renamed file.
     pub(super) before: PathBuf,
     /// The number under which the replaced or removed file is preserved, or 0 for none.
     pub(super) kept: u64,
@@ -48,7 +50,8 @@ pub(super) enum Loss {
     Some,
 }
 
-/// Undoes unsynced changes according to `loss`. Returns how many were undone.
+/// Undoes each directory's unsynced changes according to `loss`. `kept` is the directory that
+/// preserves replaced and removed files. Returns how many changes were undone.
 pub(super) fn take_back<Folder>(
     folders: BTreeMap<Folder, Vec<Change>>,
     kept: &Path,
@@ -75,7 +78,7 @@ pub(super) fn take_back<Folder>(
 fn undo(change: &Change, kept: &Path) {
     let path = &change.path;
     if change.change_kind == NameChangeKind::Made {
-        // The parent folder may have been removed already.
+        // The parent directory may have been removed already.
         if path.is_dir() {
             fs::remove_dir_all(path).ok()
         } else {

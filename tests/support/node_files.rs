@@ -1,4 +1,5 @@
-//! Keeps the manual's table of a node's files complete, because `uninstall --purge` reads it.
+//! Checks that the manual's table of a node's files is complete, because `uninstall --purge` reads
+//! that table.
 
 use std::fs;
 use std::path::Path;
@@ -7,9 +8,9 @@ use regex_lite::Regex;
 
 const PAGE: &str = include_str!("../../src/manual/formats.md");
 
-/// Asserts that the table has every name in the directory of a stopped node.
+/// Asserts that the table lists every name in the data directory of a stopped node.
 pub(super) fn assert_documented(directory: &Path) {
-    // rqlite's files stay in a directory that was adopted.
+    // A data directory that was adopted from rqlite still contains rqlite's files.
     if ["raft.db", "db.sqlite"].iter().any(|name| directory.join(name).exists()) {
         return;
     }

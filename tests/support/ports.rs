@@ -34,13 +34,15 @@ pub(crate) fn free_port() -> u16 {
     }
 }
 
-/// Only one process can hold an abstract socket name, and the kernel frees it when that one ends.
+/// Reserves the block of ports that begins at `first`, or returns `None` if it is taken. Only one
+/// process can bind an abstract socket name, and the kernel frees the name when that process exits.
 fn reserve(first: u16) -> Option<UnixDatagram> {
     let name = net::SocketAddr::from_abstract_name(format!("quorlite-test-ports-{first}")).ok()?;
     UnixDatagram::bind_addr(&name).ok()
 }
 
-/// The probe does not listen: a child that another thread forks would keep the port occupied.
+/// Whether the port can be bound. The probe does not listen, because a child that another thread
+/// forks would then keep the port occupied.
 fn is_free(port: u16) -> bool {
     let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be made");
     probe.set_reuse_address(true).expect("a socket option can be set");

@@ -1,6 +1,7 @@
 //! The paths of the programs under test.
 //!
-//! They are those that Cargo has built with the tests, unless `TEST_PROGRAMS` names another folder.
+//! These are the programs that Cargo built with the tests, unless `TEST_PROGRAMS` specifies another
+//! directory.
 
 use std::sync::LazyLock;
 

@@ -148,7 +148,8 @@ impl Server {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// A line may reach the log after the change that it reports has become visible.
+    /// Waits until the server's log contains `words`. A line may reach the log only after the
+    /// change that it reports has become visible.
     pub(crate) fn await_line(&self, words: &str) {
         eventually(words, START_MAX, || self.log().contains(words).then_some(()));
     }
@@ -176,7 +177,7 @@ impl Server {
         is_ready
     }
 
-    /// Like `start_or_end`, but also returns false if the server reports that it cannot apply its
+    /// Like `start_or_exit`, but also returns false if the server reports that it cannot apply its
     /// log.
     pub(crate) fn start_or_stall(&mut self) -> bool {
         self.spawn();

@@ -1,4 +1,4 @@
-//! Handles tests that this machine cannot run.
+//! Skips tests that this host cannot run.
 
 use std::io::Write;
 use std::process::Command;
@@ -9,7 +9,7 @@ pub(crate) fn skip(reason: &str) {
     writeln!(std::io::stderr(), "skipped: {reason}").expect("standard error can be written");
 }
 
-/// Whether a program is missing. The test is then reported as skipped.
+/// Returns whether a program is missing, and if so reports the test as skipped.
 pub(crate) fn lacks(tool: &str) -> bool {
     let is_missing = Command::new(tool).arg("--help").output().is_err();
     if is_missing {

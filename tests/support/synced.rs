@@ -1,9 +1,9 @@
 //! Simulates a power cut by reverting, tearing or garbling a killed server's unsynced writes.
 //!
-//! The server preloads `synced.c`, which journals every sync and every write with its old bytes.
-//! After SIGKILL, each unsynced sector randomly gets old, new or intermediate bytes, zeros or
-//! garbage. The file size ends up between the synced and the latest size. `names` may undo unsynced
-//! directory changes. Synced bytes are never touched.
+//! The server preloads `synced.c`, which journals every sync and every write with its old bytes,
+//! and documents the journal's format. After SIGKILL, each unsynced sector randomly gets old, new
+//! or intermediate bytes, zeros or garbage. The file size ends up between the synced and the latest
+//! size. The module `names` may undo unsynced directory changes. Synced bytes are never touched.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -20,20 +20,21 @@ use super::names::{self, Change, Loss, NameChangeKind};
 /// Sector size in bytes.
 const SECTOR: u64 = 512;
 
-/// Bytes of a record's head: seven numbers.
+/// Size in bytes of a journal record's header, which has seven 64-bit numbers.
 const HEAD: usize = 56;
 
 const SOURCE: &str = include_str!("synced.c");
 
-/// Name of the variable that tells the library where its journal is.
+/// The environment variable from which the library reads the path of its journal.
 const VARIABLE: &str = "SYNCED_JOURNAL";
 
-/// The library, and the journal of the server that runs with it.
+/// The preloaded library, and the journal of the server that runs with it.
 pub(crate) struct PowerCut {
     folder: tempfile::TempDir,
 }
 
-/// Inode and birth time: an inode's number alone may be given to a new file.
+/// A file's inode and creation time. The inode number alone is not enough, because a new file may
+/// reuse it.
 type Identity = (u64, u64);
 
 /// One write or truncation that is not known to be synced.
@@ -47,7 +48,8 @@ struct Pending {
 }
 
 impl Unsynced {
-    /// Takes in one record of the journal.
+    /// Applies one journal record: adds a write, truncation or directory change, or drops those
+    /// that a sync has made durable.
     fn take(&mut self, sequence: u64, head: &[u8], old: &[u8]) {
         let identity = (number(head, 1), number(head, 2));
         let (kind, offset, length) = (number(head, 0), number(head, 3), number(head, 4));
@@ -94,7 +96,8 @@ struct Unsynced {
     names: BTreeMap<Identity, Vec<Change>>,
 }
 
-/// How many of the unsynced changes are lost.
+/// Which unsynced sectors are lost: none, all, those after a random point in each file, or a random
+/// selection.
 #[derive(Clone, Copy)]
 enum Mode {
     Nothing,
@@ -132,7 +135,7 @@ impl PowerCut {
         self.folder.path().join("journal")
     }
 
-    /// Returns the folder in which the library preserves unlinked files.
+    /// Returns the directory in which the library preserves unlinked files.
     fn kept(&self) -> PathBuf {
         self.folder.path().join("journal.kept")
     }
@@ -141,7 +144,7 @@ impl PowerCut {
     pub(crate) fn is_synced(&self, file: &Path) -> bool {
         let inode = fs::metadata(file).expect("it is there").ino();
         let writes = read_journal(&fs::read(self.journal()).unwrap_or_default()).writes;
-        // An earlier file may have had the same number.
+        // An earlier file may have had the same inode number, so use the newest.
         writes.range((inode, 0)..=(inode, u64::MAX)).next_back().is_none_or(|(_, it)| it.is_empty())
     }
 

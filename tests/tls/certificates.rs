@@ -1,4 +1,5 @@
-//! Authorities and certificates, as files in a folder.
+//! Generates certificate authorities (CAs) and certificates for the TLS tests, as files in a
+//! temporary directory.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,14 +14,15 @@ use tempfile::TempDir;
 /// A counter that gives each authority a unique name.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// A certificate authority and the folder for its files.
+/// A certificate authority and the directory for its files.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
     folder: TempDir,
 }
 
-/// A certificate with its key, also in files.
+/// A certificate and its key, both as PEM files (`certificate`, `key`) and as DER (`chain`,
+/// `secret`).
 pub(crate) struct Identity {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
@@ -41,7 +43,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), certificate, folder }
     }
 
-    /// Issues a server and client certificate for 127.0.0.1.
+    /// Issues a server and client certificate for 127.0.0.1. `change` may adjust its parameters.
     pub(crate) fn vouch(
         &self,
         name: &str,
@@ -63,7 +65,7 @@ impl Authority {
         }
     }
 
-    /// Writes a file into the folder.
+    /// Writes a private file into the authority's directory, and returns its path.
     pub(crate) fn file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.folder.path().join(name);
         fs::write(&path, text).expect("it can be written");

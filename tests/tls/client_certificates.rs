@@ -1,4 +1,4 @@
-//! Client certificates: valid, missing, and each kind of invalid one.
+//! Tests client certificates: valid, missing, and each kind of invalid one.
 
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
 

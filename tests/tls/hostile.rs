@@ -1,4 +1,4 @@
-//! Misbehaving clients on a TLS port, and responses that fail midway.
+//! Tests misbehaving clients on a TLS port, and responses that fail midway.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,8 @@ use crate::tls::tls_client::TestTlsClient;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// The authority owns the certificate files, and the server warns when those are gone.
+/// Starts an HTTPS server. The caller must keep the `Authority`, because it owns the certificate
+/// files and the server warns if they disappear.
 fn server() -> (Server, TestTlsClient, Authority) {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);

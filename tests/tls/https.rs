@@ -1,4 +1,4 @@
-//! The API over HTTPS, with curl, the `quorlite` client and raw TLS connections.
+//! Tests the API over HTTPS, with curl, the `quorlite` client and raw TLS connections.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Output, Stdio};

@@ -1,4 +1,4 @@
-//! TLS between nodes, including nodes that must be rejected.
+//! Tests TLS between nodes, including nodes that must be rejected.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -32,7 +32,7 @@ fn joining(server: &Server, mut flags: Vec<String>) -> Vec<String> {
     flags
 }
 
-/// Three nodes, of which the first leads.
+/// Starts three nodes, of which the first is the leader.
 fn cluster(authority: &Authority, tls_client: &TestTlsClient, more: &[&str]) -> [Server; 3] {
     let start = |name: &str, first: Option<&Server>| {
         let flags = flags(authority, &authority.vouch(name, |_| {}), more);

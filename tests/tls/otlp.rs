@@ -1,4 +1,5 @@
-//! The `-otlp-*` flags. Another server plays a collector that has TLS and answers 404.
+//! Tests the TLS flags among `-otlp-*`. A second `quorlited` stands in for an OpenTelemetry
+//! collector: it requires TLS and responds with 404.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Certificates that change while the server runs.
+//! Tests reloading certificates that change while the server runs.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -17,7 +17,6 @@ use crate::tls::certificates::{Authority, Identity};
 /// Default read and write timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A TLS connection.
 pub(crate) type Line = StreamOwned<ClientConnection, TcpStream>;
 
 /// A client that trusts one CA and may present a certificate.

@@ -1,4 +1,5 @@
-//! Transfers of detached bodies, either ahead of their entry or when an append needs them.
+//! Tests transfers of detached bodies (files that hold a large entry's data outside the log, named
+//! by SHA-256). A body is sent either ahead of its entry, or when an append needs it.
 
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -42,7 +43,7 @@ fn a_body_is_handed_over_and_told_once_it_is_there() {
         let came = b.wait_for(|told| matches!(told, RecordedEvent::BodyCame(..)));
         assert_eq!(came, RecordedEvent::BodyCame(sha256.clone(), bytes as u64));
         assert!(is_same(&b.recorder.bodies.path_of(&sha256).unwrap(), &noise(bytes)));
-        // A second transfer only asks whether the peer has the body.
+        // A second transfer only checks whether the peer has the body.
         let before = a.links.status()[0].bytes_sent;
         assert!(a.links.hand_body(&b.id, &sha256));
         a.wait_for(|told| *told == held(&b, &sha256));

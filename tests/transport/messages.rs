@@ -1,4 +1,5 @@
-//! Messages and appends between two nodes, and the effect of a slow or dead peer on the others.
+//! Tests messages and appends between two nodes, and the effect of a slow or dead peer on the
+//! others.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -140,7 +141,7 @@ fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
 fn what_a_former_leader_has_waiting_is_given_up() {
     let (mut a, b) = pair();
     a.write(3, EntryKind::Command, &[b"1"]);
-    // The entry that is asked for is not there yet, so the append waits for it.
+    // The requested entry is not in the log yet, so the append waits for it.
     let prev = EntryId { term: 3, index: 1 };
     let append = Append { to: b.id.clone(), term: 3, prev, last: 2, commit: 0, round: 0 };
     assert!(a.links.append(append, Vec::new(), 0));
@@ -198,7 +199,8 @@ fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
         a.wait_for(|told| *told == ended(&b));
         began.elapsed()
     };
-    // The full backoff is one second. Try several times, because a busy machine can be as slow.
+    // The full backoff is one second. Try several times, because a busy machine can cause a similar
+    // delay.
     assert!((0..10).any(|_| time_to_return() < Duration::from_millis(600)), "it waits the pause");
     assert!(a.append(&b, 0, 1));
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Tests the node transport over real loopback connections, with an inbox that only records events.
+//! Tests the transport between nodes over real loopback connections. The nodes have no Raft core or
+//! database, and only record the events that the transport delivers.
 
 mod bodies;
 mod messages;

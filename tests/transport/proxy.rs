@@ -1,4 +1,4 @@
-//! A proxy between two nodes that cuts connections and corrupts bytes.
+//! A proxy between two nodes that cuts connections, corrupts bytes and adds delays.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -15,7 +15,7 @@ pub(crate) struct Proxy {
 
 #[derive(Debug)]
 struct Faults {
-    /// Bytes that have come from callers.
+    /// The number of bytes received from the connecting side.
     passed: AtomicU64,
     /// Byte offset at which the connection is cut once.
     cut_at: AtomicU64,
@@ -73,7 +73,7 @@ impl Proxy {
         self.faults.cuts.load(Ordering::SeqCst)
     }
 
-    /// Bytes that callers have sent.
+    /// The number of bytes received from the connecting side.
     pub(crate) fn passed(&self) -> u64 {
         self.faults.passed.load(Ordering::SeqCst)
     }
@@ -93,6 +93,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, faults: Option<&Faults>) {
 }
 
 impl Faults {
+    /// Delays, counts and possibly corrupts these bytes. Returns whether to cut the connection now.
     fn is_cut(&self, bytes: &mut [u8]) -> bool {
         let delay = self.delay_millis.load(Ordering::SeqCst);
         thread::sleep(Duration::from_millis(delay));

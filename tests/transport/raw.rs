@@ -15,7 +15,7 @@ pub(crate) const SNAPSHOT_END: u8 = 19;
 pub(crate) const HAVE: u8 = 32;
 pub(crate) const REMOVED: u8 = 35;
 
-/// A frame from `x/1` to a node.
+/// A frame from the fictitious node `x/1` to a node under test.
 #[derive(Clone)]
 pub(crate) struct Frame {
     pub(crate) version: u8,
@@ -48,6 +48,7 @@ pub(crate) fn u64s(numbers: &[u64]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
+/// The HTTP response to a posted frame.
 pub(crate) struct Posted {
     pub(crate) status: u16,
     pub(crate) head: String,

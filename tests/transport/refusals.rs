@@ -1,5 +1,5 @@
-//! Unknown senders, wrong clusters, secrets or versions, and garbage get an error message and never
-//! reach the node's inbox.
+//! Tests that unknown senders, wrong clusters, secrets or versions, and garbage get an error
+//! message and never reach the node's inbox.
 
 use std::io::Write;
 use std::net::TcpStream;

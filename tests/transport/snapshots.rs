@@ -1,4 +1,4 @@
-//! Snapshot transfers between nodes.
+//! Tests snapshot transfers between nodes, including resumed, cancelled and corrupted ones.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,6 +23,7 @@ fn pair(bytes: usize) -> (Node, Node, Proxy) {
     (a, b, proxy)
 }
 
+/// Waits until the node's transfer ends. Returns the snapshot's last entry, or `None` if it failed.
 fn ended(node: &Node) -> Option<EntryId> {
     match node.wait_for(|told| matches!(told, RecordedEvent::SnapshotEnded(..))) {
         RecordedEvent::SnapshotEnded(_, sent) => sent,

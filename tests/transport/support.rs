@@ -1,4 +1,6 @@
-//! A node that has a transport and nothing else.
+//! The fixture of the transport tests: a `Node` with a real transport, log and listener, but no
+//! Raft core or database. Its `RecordingNode` acknowledges messages and records each event, so that
+//! a test can wait for it.
 
 use std::fs::File;
 use std::io;
@@ -20,7 +22,7 @@ use quorlite::transport::{
 };
 use tempfile::TempDir;
 
-/// Long enough for a busy machine.
+/// The timeout for any event, long enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A generous limit for operations that would take far longer if broken.
@@ -56,7 +58,7 @@ pub(crate) struct RecordingNode {
     pub(crate) state_breaks_at: AtomicU64,
     /// The reference count is the number of open snapshots plus one.
     pub(crate) open_states: Arc<()>,
-    /// Whether large entries are accepted in pieces. Older nodes do not accept them.
+    /// Whether large entries are accepted in chunks. Older nodes do not accept them.
     pub(crate) takes_pieces: AtomicBool,
     /// Whether to record only responses, for benchmarks.
     pub(crate) is_forgetful: AtomicBool,
@@ -80,7 +82,8 @@ impl RecordingNode {
             }
             Payload::Vote { .. } => Payload::VoteReply { granted: true },
             Payload::TimeoutNow => {
-                // A quick disk saves the node's own vote before the request has ended.
+                // Like a node with a fast disk, try to send a vote request before the HTTP request
+                // has ended.
                 let payload = Payload::Vote { last: EntryId::default(), is_transfer: true };
                 let sent = reply.try_send(Message { term: message.term + 1, payload });
                 return assert!(sent.is_err(), "no response would carry the request for a vote");
@@ -279,7 +282,8 @@ impl Node {
         self.log.sync().expect("it works on this machine");
     }
 
-    /// Sends the entries after `prev`, making the transport read them from the log.
+    /// Sends the entries after `prev` up to `last`, making the transport read them from the log.
+    /// Returns false if another append is in flight.
     pub(crate) fn append(&self, to: &Node, prev: Index, last: Index) -> bool {
         let term = self.log.last().term;
         let prev = EntryId { term: self.log.term_at(prev).unwrap_or(0), index: prev };
@@ -331,7 +335,7 @@ impl Node {
         }
     }
 
-    /// Counts the complete and partial files in the bodies folder.
+    /// Counts the complete and partial files in the directory of detached bodies.
     pub(crate) fn files(&self) -> usize {
         std::fs::read_dir(self.bodies_folder()).expect("it works on this machine").count()
     }
@@ -371,7 +375,7 @@ pub(crate) fn body(node: &Node, bytes: usize) -> String {
     staging.finish().expect("it works on this machine").sha256
 }
 
-/// Returns pseudo-random bytes, so that no two pieces are equal.
+/// Returns pseudo-random bytes, so that no two chunks of a transfer are equal.
 pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     let mut state = 7_u64;
     let mut noise = Vec::with_capacity(bytes + 8);

@@ -1,4 +1,5 @@
-//! The invariants about the age of backups and about restores.
+//! The checks of the backup simulation about the age of backups and about restores. A restore is
+//! compared with `DescentModel`, which knows which database states descend from which.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,20 +19,22 @@ use crate::util::stop::Stop;
 const HEALTHY_DAYS: u32 = 3;
 
 impl World {
-    /// The newest backup that the present database descends from.
+    /// Returns the newest backup that the present database descends from.
     fn own<'t>(&self, target: &'t Target) -> Option<&'t TakenBackup> {
         let site = os::lock(&self.site);
         let (model, now) = (os::lock(&site.model), site.key());
         let is_own = |it: &&TakenBackup| {
             it.cluster == now.0 && model.descends(&now, &(it.cluster.clone(), it.version))
         };
-        // After the data was put back, a later backup may have taken the name of an ancestor.
+        // After the data directory was restored from an image, a later backup may have taken the
+        // file name of an ancestor.
         let last = target.records().iter().rfind(|it| it.cluster == now.0);
         let is_there = |it: &&TakenBackup| target.lists(it);
         last.filter(is_own).or_else(|| target.records().iter().filter(is_own).rfind(is_there))
     }
 
-    /// Returns for how long the newest backup has lacked a write.
+    /// Returns the milliseconds since the first write that the newest backup does not have, if
+    /// there is such a write.
     fn lag(&self, target: &Target) -> Option<u64> {
         let (version, history) = (self.own(target)?.version, os::lock(&self.version_times));
         let at = history.iter().rposition(|(held, _)| *held == version)?;
@@ -45,7 +48,7 @@ impl World {
         assert!(age + Duration::from_secs(1) >= truth, "said to be {age:?} old, and is {truth:?}");
     }
 
-    /// Asserts that a target without a fault keeps its schedule, whatever the other one does.
+    /// Asserts that a target without a fault keeps its schedule, regardless of the other target.
     pub(super) fn check_punctual(&self, target: &Target, board: &TargetStatus) {
         assert_eq!(board.gauges().failures, 0, "a backup fails without a fault");
         let lag = self.lag(target).unwrap_or(0);
@@ -70,7 +73,8 @@ impl World {
         *most = (entries as u64).max(*most);
     }
 
-    /// Restores as an empty machine would. Returns the file, and what it descends from.
+    /// Restores as an empty machine would. Returns the file and its lineage (the record of what it
+    /// descends from).
     pub(super) fn restore(
         &self,
         from: &[Target],
@@ -132,7 +136,8 @@ impl World {
         self.restore(from, keys, name).map(|(file, _)| version_in(&file))
     }
 
-    /// Restores, and compares the outcome with the model. Returns its name.
+    /// Restores, and compares the outcome with the model. Returns the name of the outcome, for the
+    /// event counts.
     fn check_restore(&self, from: &[Target]) -> &'static str {
         let (all, sound) = states(from);
         let found = self.version_of(from, &self.owner.all(), None);
@@ -141,8 +146,9 @@ impl World {
         let has_diverged = model.heads(&all).len() > 1 || model.heads(&sound).len() > 1;
         match found {
             Ok(version) => {
-                // A damaged successor has given up one of two diverged timelines, and cannot tell
-                // which.
+                // A later state that descends from two diverged timelines has abandoned one of
+                // them. If its backup is damaged, the restore cannot know which, so either timeline
+                // is acceptable.
                 let has_successor = |one: &StateKey, other: &StateKey| {
                     all.iter().any(|successor| {
                         model.descends(successor, one) && model.descends(successor, other)
@@ -169,13 +175,15 @@ impl World {
             Err(_) if has_diverged => "restores refused",
             Err(why) => {
                 assert!(!model.is_one_history(&all), "there is one history: {why}");
-                // A lineage has a limit, so many diverged timelines can push one out of it.
+                // A lineage has a limited size, so many diverged timelines can push an abandoned
+                // one out of it.
                 "restores refused for a rival that was given up"
             }
         }
     }
 
-    /// Follows each line of the question. Together they must give every intact diverged timeline.
+    /// Restores each timeline that a refused restore offers. Together they must cover every intact
+    /// diverged timeline.
     fn check_named_restores(&self, from: &[Target]) {
         let keys = self.owner.all();
         let names = names_in(&self.version_of(from, &keys, None).expect_err("it has refused"));
@@ -190,14 +198,14 @@ impl World {
     }
 }
 
-/// The states of all backups, and of the intact ones.
+/// Returns the states of all backups, and the states of the intact backups.
 fn states(from: &[Target]) -> (Vec<StateKey>, Vec<StateKey>) {
     let all: Vec<_> = from.iter().flat_map(Target::states).collect();
     let sound = all.iter().filter(|it| it.1).map(|it| it.0.clone()).collect();
     (all.into_iter().map(|it| it.0).collect(), sound)
 }
 
-/// The timelines that a question offers.
+/// Returns the timelines that the message of a refused restore offers.
 pub(super) fn names_in(question: &str) -> Vec<String> {
     let names = question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline="));
     names.map(str::to_owned).collect()

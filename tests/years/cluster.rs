@@ -1,4 +1,6 @@
-//! A simulated cluster and application, as seen by the backup thread.
+//! The cluster and application of the backup simulation, as the backup thread sees them. There is
+//! no Raft: all nodes share one SQLite file, and the simulation sets the leader and the term. Each
+//! write stores a unique version number, which identifies the state in a backup.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,7 @@ use crate::raft::EntryId;
 /// The state shared by all nodes of the cluster.
 pub(super) struct SimulatedCluster {
     pub(super) cluster: String,
-    /// The names that takeovers have replaced.
+    /// The earlier names of this cluster, which takeovers (manual failovers) have replaced.
     pub(super) replaced: Vec<String>,
     /// The database file.
     pub(super) path: PathBuf,
@@ -40,11 +42,13 @@ pub(super) struct SimulatedCluster {
 pub(super) struct DiskImage {
     pub(super) cluster: String,
     bytes: Vec<u8>,
+    /// The term, the applied state and the version.
     at: (u64, Standing, u64),
 }
 
 impl SimulatedCluster {
-    /// Creates a cluster. It has one empty table, or is restored from a file with that ancestry.
+    /// Creates a cluster with one empty table, or restores one. `restored` holds the file, its
+    /// lineage, and the states that the backup targets have.
     pub(super) fn found(
         (cluster, path, seed): (String, PathBuf, u64),
         model: Arc<Mutex<DescentModel>>,
@@ -108,7 +112,8 @@ impl SimulatedCluster {
         (self.term, self.standing, self.version) = saved.at.clone();
     }
 
-    /// Makes this node a cluster of its own. Returns the other side, whose database is `path`.
+    /// Simulates a takeover: renames this cluster to `name`. Returns the old cluster, which keeps
+    /// running with a copy of the database at `path`.
     pub(super) fn take_over(&mut self, name: String, path: PathBuf) -> Self {
         fs::copy(&self.path, &path).expect("it can be copied");
         let (cluster, parent) = (self.cluster.clone(), self.key());

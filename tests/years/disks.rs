@@ -1,4 +1,6 @@
-//! Simulated backup disks and their faults.
+//! The backup disks of the backup simulation, and their faults. `Disks` imitates removable disks
+//! with a symbolic link as the mount point. `FaultyBackend` wraps the real storage backend and
+//! makes its operations fail.
 
 use std::cell::RefCell;
 use std::fs;
@@ -32,7 +34,7 @@ pub(super) struct DiskFaults {
     pub(super) mode: DiskMode,
     /// Operations left until the power fails. All later operations fail.
     pub(super) power: Option<u32>,
-    /// Whether the node may have changed a file since the test last looked.
+    /// Whether the node may have changed a file since the test last checked.
     pub(super) has_written: bool,
 }
 
@@ -214,12 +216,12 @@ impl Disks {
         device(&self.home) != device(&self.apart)
     }
 
-    /// Returns the folder that holds a disk's content.
+    /// Returns the directory that holds a disk's content.
     pub(super) fn folder(&self, disk: usize) -> PathBuf {
         self.apart.path().join(format!("disk-{disk}"))
     }
 
-    /// Returns the mount point, which is the configured backup folder.
+    /// Returns the mount point, which is the configured backup directory.
     pub(super) fn place(&self) -> PathBuf {
         self.home.path().join("mnt")
     }

@@ -1,4 +1,5 @@
-//! The owner's keys. The nodes get only the public ones.
+//! The encryption keys of the operator in the backup simulation. The nodes get only the public
+//! keys. The operator replaces the keys from time to time, and keeps all secret keys for restores.
 
 use std::fs;
 use std::io::Read as _;
@@ -15,7 +16,8 @@ struct KeyPair {
 
 pub(super) struct KeyOwner {
     folder: PathBuf,
-    /// The recipients of each period, the oldest first. Nothing is encrypted to the first.
+    /// The keys of each period between two changes, oldest first. Nothing is encrypted to the keys
+    /// of the first period.
     periods: Vec<Vec<KeyPair>>,
 }
 
@@ -34,18 +36,20 @@ impl KeyOwner {
         write(&self.all(), &self.periods);
     }
 
-    /// The field `encrypt`, once encryption is on.
+    /// Returns the value of the configuration field `encrypt`, or `None` until encryption is turned
+    /// on.
     pub(super) fn field(&self) -> Option<Value> {
         let keys = self.periods[1..].last()?.iter().map(|key| &key.public);
         Some(json!({ "recipients": keys.collect::<Vec<_>>() }))
     }
 
-    /// The file with all identities.
+    /// Returns the path of the identity file with all secret keys.
     pub(super) fn all(&self) -> PathBuf {
         self.folder.join("all.key")
     }
 
-    /// A file with the identities that open only backups from before this recipient's period.
+    /// Writes an identity file that opens only the backups from before the period of the recipient
+    /// `short_name`, and returns its path.
     pub(super) fn before(&self, short_name: &str) -> PathBuf {
         let has_it = |keys: &Vec<KeyPair>| keys.iter().any(|it| it.public.starts_with(short_name));
         let period = self.periods.iter().position(has_it).expect("the owner has made the key");
@@ -68,7 +72,7 @@ impl KeyOwner {
     }
 }
 
-/// The newest key comes first, because each key that is tried takes time.
+/// Writes an identity file. The newest key comes first, because trying each key takes time.
 fn write(path: &Path, periods: &[Vec<KeyPair>]) {
     let keys: Vec<&str> = periods.iter().rev().flatten().map(|key| key.secret.as_str()).collect();
     fs::write(path, keys.join("\n")).expect("it can be written");

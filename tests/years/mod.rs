@@ -1,22 +1,32 @@
-//! Simulates years of backups with power cuts, clock jumps, swapped, full or missing disks, leader
-//! changes during uploads, lost and recreated clusters, images that are put back, takeovers, stale
-//! mirrors, refused reads and manually altered files.
+//! Simulates years of scheduled backups, to check that no sequence of faults loses a backup or
+//! makes a restore pick the wrong one. The faults are power cuts, clock jumps, swapped, full or
+//! missing disks, leader changes during uploads, lost and recreated clusters, disk images that are
+//! restored, takeovers (manual failovers), stale mirrors of a target, refused reads and manually
+//! altered files.
 //!
 //! The real backup and restore code runs on real files. Time, nodes and application writes are
-//! simulated in one thread. After each day:
+//! simulated in one thread. The directory is compiled as a test module of `backup`. A target is a
+//! destination of backups, and a timeline is a series of states of one cluster, each made from the
+//! one before. After each simulated day these invariants must hold:
 //!
-//! * the newest valid backup of every cluster is still on each disk that had it,
-//! * no backup is reported as newer than it is,
-//! * a target without a fault is never late, even while the other one is gone for a week,
-//! * a backup goes only when `keep` of its descendants are there,
-//! * an empty machine restores the state that descends from all others at a target, and at two,
-//! * it refuses only if there is none, and each name in its question then gives that timeline,
-//! * with encryption, nothing new is stored in clear, and a wrong key gives no older backup,
-//! * a node that starts without `encrypt` stores nothing,
-//! * the node changes and removes no file of an append-only target, and forgets removed backups.
+//! * The newest valid backup of every cluster is still on each disk that had it.
+//! * No backup is reported as newer than it is.
+//! * A target without a fault is never late, even while the other target is unavailable for a week.
+//! * A backup is removed only when `keep` of its descendants exist.
+//! * An empty machine restores the state that descends from all others, from one target or from
+//!   two.
+//! * The restore refuses only if there is no such state. Each timeline name that it offers then
+//!   restores that timeline.
+//! * With encryption, nothing new is stored unencrypted, and a wrong key does not restore an older
+//!   backup.
+//! * A node that starts without `encrypt` by mistake stores nothing.
+//! * The node neither changes nor removes files of an append-only target, and forgets backups that
+//!   others have removed.
 //!
-//! The seed decides on encryption, a second target, and who removes old files. `SIMULATE_TELL=1`
-//! prints each event. `archive` plays years with a log, and knows what `keep` has promised.
+//! The seed determines whether there is encryption or a second target, and what removes old files.
+//! `SIMULATE_TELL=1` prints each event. `world` has the main loop. `archive` is a second
+//! simulation, with real nodes and an archived log, which checks the retention that `keep`
+//! promises.
 
 mod archive;
 mod checks;
@@ -35,14 +45,16 @@ const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// Enough for the idle time under a lifecycle rule.
+/// The length of a short run. It is long enough to include the idle period of a run with a
+/// lifecycle rule.
 const TEST_DAYS: u32 = 60;
 
 /// Every event that a seed allows happens long before this many days.
 const DAYS_MAX: u32 = 1000;
 
-/// Runs at least `days`, and until all `events` have happened. The header of an encrypted file has
-/// a random length, so a disk may fill at another point when a seed is run again.
+/// Simulates at least `days` days, and continues until all `events` have happened. A rerun of a
+/// seed may differ, because the header of an encrypted file has a random length, so that a disk may
+/// fill up at another point.
 fn run(seed: u64, days: u32, events: &[&str]) {
     play(World::new(seed), seed, days, events);
 }
@@ -57,7 +69,7 @@ fn play(mut world: World, seed: u64, days: u32, events: &[&str]) {
     println!("year {seed}: {:?}", world.counts);
 }
 
-/// Like [`run`], with real nodes and their log.
+/// Like [`run`], but with real nodes that archive their log.
 fn run_with_log(seed: u64, days: u32, events: &[&str]) {
     let mut year = archive::Year::new(seed);
     let mut played = 0;
@@ -69,7 +81,7 @@ fn run_with_log(seed: u64, days: u32, events: &[&str]) {
     println!("year {seed} on real nodes: {:?}", year.counts);
 }
 
-/// Like [`run_with_log`], with a span in `keep` and with damaged files.
+/// Like [`run_with_log`], but with a time span as `keep`, and with damaged files.
 fn run_with_span(seed: u64, days: u32, events: &[&str]) {
     let mut span = archive::span::SpanYear::new(seed);
     let mut played = 0;
@@ -97,7 +109,8 @@ fn no_copy_is_lost_at_two_encrypted_targets_of_which_one_is_pruned() {
     run(31, TEST_DAYS, &[&keys[..], &targets].concat());
 }
 
-/// What makes timelines diverge, what hides it, and how a restore then ends.
+/// The events that make timelines diverge or hide a divergence, and the resulting outcomes of a
+/// restore.
 const RESTORE_EVENTS: [&str; 9] = [
     "data put back from a copy",
     "founded anew",
@@ -110,6 +123,7 @@ const RESTORE_EVENTS: [&str; 9] = [
     "restores by name",
 ];
 
+/// A restore either returns the right state or asks which timeline to use.
 #[test]
 fn a_restore_is_exact_or_asks() {
     let mut world = World::new(2);

@@ -1,16 +1,22 @@
-//! The model: every state that a database has had, and its ancestors. It shares no code with the
-//! planner.
+//! The reference model of the backup simulation: every state that a database has had, and its
+//! ancestors. The checks use it to decide which backup a restore must choose and which backups may
+//! be removed. It shares no code with the restore planner.
+//!
+//! A state descends from the state before its last write. The first state of a restored cluster
+//! also descends from the diverged timelines that the operator abandoned by that restore, although
+//! it does not have their data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The cluster, and the number that the application wrote last.
+/// Identifies a state by its cluster and the version number that the application wrote last.
 pub(super) type StateKey = (String, u64);
 
 #[derive(Default)]
 pub(super) struct DescentModel {
-    /// Each state counts among its own ancestors.
+    /// The ancestors of each state, including the state itself.
     ancestors: BTreeMap<StateKey, BTreeSet<StateKey>>,
-    /// The same without the diverged timelines that an owner has given up by naming a timeline.
+    /// Like `ancestors`, but without the diverged timelines that an operator has abandoned by
+    /// choosing another timeline.
     data_ancestors: BTreeMap<StateKey, BTreeSet<StateKey>>,
     /// The first state after each restore or takeover, and the states that have the same data.
     sources: BTreeMap<StateKey, Vec<StateKey>>,
@@ -42,14 +48,15 @@ impl DescentModel {
         self.sources.insert(child, sources);
     }
 
-    /// Whether `new` descends from `old`, or from all that `old` has loaded without a write.
+    /// Whether `new` descends from `old`, or from a state with the same data from which `old` was
+    /// restored or taken over.
     pub(super) fn includes(&self, new: &StateKey, old: &StateKey) -> bool {
         let mut sources = self.sources.get(old).into_iter().flatten();
         self.descends(new, old)
             || (!self.descends(old, new) && sources.any(|source| self.includes(new, source)))
     }
 
-    /// Whether `new` was made from the data of `old`, and has not merely given it up.
+    /// Whether `new` was made from the data of `old`, as opposed to having abandoned `old`.
     pub(super) fn has_data_of(&self, new: &StateKey, old: &StateKey) -> bool {
         self.data_ancestors[new].contains(old)
     }
@@ -59,7 +66,8 @@ impl DescentModel {
         all.iter().any(|new| all.iter().all(|old| self.data_ancestors[new].contains(old)))
     }
 
-    /// A takeover gives up nothing that the other side writes later.
+    /// Adds the first state after a takeover. Unlike a restore, a takeover does not abandon what
+    /// the old cluster writes later.
     pub(super) fn take_over(&mut self, child: StateKey, parent: StateKey) {
         self.add(child.clone(), std::slice::from_ref(&parent));
         self.sources.insert(child, vec![parent]);
@@ -69,7 +77,7 @@ impl DescentModel {
         self.ancestors[new].contains(old)
     }
 
-    /// The states that no other one among `all` descends from.
+    /// Returns the states in `all` from which no other state in `all` descends.
     pub(super) fn heads(&self, all: &[StateKey]) -> BTreeSet<StateKey> {
         let is_head =
             |old: &&StateKey| all.iter().all(|new| new == *old || !self.descends(new, old));

@@ -1,4 +1,5 @@
-//! Cuts the power at each step of a backup that replaces the previous one.
+//! Cuts the power at each step of a backup that replaces the previous one. The next run must accept
+//! the interrupted backup only if its file was uploaded intact, and must otherwise take a new one.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -26,7 +27,8 @@ fn runner(folder: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>
     BackupRunner::new(plan, target, Box::new(node), status)
 }
 
-/// Returns whether the backup had ended before the cut.
+/// Cuts the power after `steps` operations of a backup, and checks the next run. Returns whether
+/// the backup had finished before the cut.
 fn cut_and_recover(steps: u32, is_damaged: bool) -> bool {
     let home = tempfile::tempdir().unwrap();
     let (folder, path) = (home.path(), home.path().join("b"));

@@ -1,4 +1,4 @@
-//! Tests backups into a folder where another cluster uses the same names.
+//! Tests backups into a directory in which another cluster uses the same file names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ use crate::node::Content;
 use crate::raft::EntryId;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 
-/// A leader that loses each name to another cluster while it records its upload as begun.
+/// A leader whose backups lose a race. As soon as it has recorded an upload as begun, another
+/// cluster creates a file with that name.
 struct Overtaken(PathBuf);
 
 impl BackupHost for Overtaken {

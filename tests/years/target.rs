@@ -1,4 +1,9 @@
-//! One target: its settings, the files on its disks, and those who remove them.
+//! One target (a destination of backups) in the backup simulation: its settings, the files on its
+//! disks, and whatever removes old files.
+//!
+//! `Target` keeps a separate record of every file that appears, and of the database state in each
+//! backup. It compares that record with the disks and with the catalogue (the file in which the
+//! node lists its backups), to detect a backup that was removed too early or stored unencrypted.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,10 +30,12 @@ const NAME: &str = "app.db";
 
 const KEEP: usize = 3;
 
-/// The age at which the lifecycle rule removes a file. It is longer than a target is ever gone.
+/// The age at which the lifecycle rule removes a file. It is longer than a target is ever
+/// unavailable.
 pub(super) const LIFETIME: u64 = 21 * DAY;
 
-/// Who removes old files. The target is append-only unless it is the node.
+/// What removes old files: the node, the command `prune`, or a lifecycle rule of the storage. The
+/// target is append-only unless the node removes them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Remover {
     Node,
@@ -57,7 +64,7 @@ pub(super) struct Target {
     pub(super) remover: Remover,
     /// The longest time between two scheduled backups.
     pub(super) period: u64,
-    /// The number of days that it stays away.
+    /// The number of days for which the target remains unavailable.
     pub(super) gone: u32,
     /// The number of days in a row without a fault, including today.
     pub(super) healthy_days: u32,
@@ -69,7 +76,7 @@ pub(super) struct Target {
     states: BTreeMap<FileStamp, (StateKey, bool)>,
     /// Earlier catalogues of each disk.
     old_lists: Vec<Vec<Vec<u8>>>,
-    /// When others than the node removed a file.
+    /// The time at which each file was removed by `prune` or by the lifecycle rule.
     removed: BTreeMap<PathBuf, u64>,
 }
 
@@ -93,7 +100,8 @@ impl Drop for Target {
 
 impl Target {
     pub(super) fn new(remover: Remover, random: &mut Random) -> Self {
-        // A lifecycle rule would empty a disk that lies in a drawer.
+        // A lifecycle rule would empty a disk while it is not mounted, so such a target has only
+        // one disk.
         let count = 1 + usize::from(random.chance(500) && remover != Remover::Lifecycle);
         let mut disks = Disks::new(count);
         disks.mount(Some(0));
@@ -124,7 +132,7 @@ impl Target {
         }
     }
 
-    /// The mounted disk, unless the target is gone.
+    /// Returns the mounted disk, or `None` if there is none or the target is unavailable.
     pub(super) fn disk(&self) -> Option<usize> {
         if self.gone == 0 { self.disks.mounted } else { None }
     }
@@ -140,14 +148,14 @@ impl Target {
         self.records().iter().rfind(|it| !it.is_corrupt && self.file_of(disk, it).is_some())
     }
 
-    /// Whether the mounted disk has a backup, and its catalogue names that file.
+    /// Whether the file of `record` is on the mounted disk, and the catalogue lists that file.
     pub(super) fn lists(&self, record: &TakenBackup) -> bool {
         let Some(disk) = self.disk() else { return false };
         let file = self.file_of(disk, record);
         self.listed(disk).iter().any(|backup| Some(self.path_of(disk, backup)) == file)
     }
 
-    /// The target as another machine names it.
+    /// Returns the target as another machine would configure it for a restore.
     pub(super) fn location(&self, identity_file: &Path) -> TargetLocation {
         let dir = if self.gone == 0 { self.disks.place() } else { self.disks.data("nowhere") };
         let sub = json!({ "dir": dir, "name": NAME });
@@ -197,7 +205,8 @@ impl Target {
         self.disks.folder(disk).join(backup["name"].as_str().expect("a name"))
     }
 
-    /// Checks what the node has done to the files. Returns whether it has changed any.
+    /// Records the files on all disks, and checks the changes that the node has made. Returns
+    /// whether it has changed any file.
     pub(super) fn note_files(
         &mut self,
         now: u64,
@@ -243,12 +252,13 @@ impl Target {
         self.disk().map(|disk| self.states_on(disk)).unwrap_or_default()
     }
 
-    /// Asserts that an intact backup has gone only for enough of its descendants.
+    /// Asserts that an intact backup was only removed if enough of its descendants remain.
     fn check_kept(&self, disk: usize, before: &[(StateKey, bool)], model: &DescentModel) {
         let (now, needed) =
             (self.states_on(disk), if self.plan["keep"].is_null() { 1 } else { KEEP });
         for (lost, _) in before.iter().filter(|state| state.1 && !now.contains(state)) {
-            // `prune` sees only the length of a file. It also removes those of replaced clusters.
+            // `prune` sees only the length of a file, so it also counts damaged backups. It also
+            // removes the backups of replaced clusters.
             let counts = |(key, is_sound): &&(StateKey, bool)| {
                 (key.0 == lost.0 || self.remover == Remover::Prune)
                     && model.has_data_of(key, lost)
@@ -316,8 +326,8 @@ impl Target {
         }
     }
 
-    /// Asserts that the cluster has forgotten its backups that were removed before `time`. Returns
-    /// the number of entries of all clusters.
+    /// Asserts that the catalogue no longer lists backups of `cluster` that were removed before
+    /// `time`. Returns the number of listed backups of all clusters.
     pub(super) fn check_catalogue(&self, cluster: &str, time: u64) -> usize {
         let disk = self.disk().expect("all is well");
         let listed = self.listed(disk);
@@ -384,7 +394,7 @@ impl Target {
             }
             for (cluster, count) in left {
                 let own = before.iter().map(|it| it.0.clone()).filter(|key| key.0 == cluster);
-                // An image that was put back and not changed yet is a timeline too.
+                // A disk image that was restored and not written to yet also counts as a timeline.
                 let is_left =
                     |backup: &Value| cluster_of(backup) == cluster && backup["left"] == true;
                 let timelines = model.heads(&own.collect::<Vec<_>>()).len()
@@ -407,7 +417,8 @@ impl Target {
         self.records[disk] = records;
     }
 
-    /// Applies the lifecycle rule, which spares no file. Returns whether it has removed any.
+    /// Applies the lifecycle rule, which removes every file older than `LIFETIME`. Returns whether
+    /// it has removed any.
     pub(super) fn expire(&mut self, cluster: &str, now: u64) -> bool {
         let old = self.files.iter().filter(|(_, (_, arrival))| arrival + LIFETIME < now);
         let old: Vec<PathBuf> = old.map(|(path, _)| path.clone()).collect();
@@ -415,7 +426,7 @@ impl Target {
             fs::remove_file(path).expect("it is there");
             self.forget(path.clone(), now);
         }
-        // Nobody renews the backups of a lost cluster.
+        // The backups of a lost cluster are not renewed, so they may expire.
         let mut records = std::mem::take(&mut self.records[0]);
         records
             .retain(|it| it.cluster == cluster || it.is_corrupt || self.file_of(0, it).is_some());
@@ -449,7 +460,8 @@ fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, FileStamp>) {
     }
 }
 
-/// Asserts that a file is encrypted, or is a list that names no table of an encrypted backup.
+/// Asserts that a file is encrypted, or is a catalogue that reveals no table name of an encrypted
+/// backup.
 fn check_secret(path: &Path) {
     let bytes = fs::read(path).expect("it is there");
     if is_encrypted(&bytes) {

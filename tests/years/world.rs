@@ -1,4 +1,8 @@
-//! Simulates one machine's backups day by day, and injects the faults.
+//! The main loop of the backup simulation, which runs one machine's backups day by day.
+//!
+//! Each day begins with random faults. The machine then runs for some hours with newly started
+//! backup schedulers, while the application writes. At the end of the day the backups on each disk
+//! are checked and restored.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +35,8 @@ type Threads = Vec<(BackupScheduler, TargetStatus)>;
 /// 2026-12-01, when the first year begins.
 pub(super) const BEGIN: u64 = 1_796_083_200_000;
 
-/// The time without writes under a lifecycle rule. It outlasts every earlier backup.
+/// The period without writes in a run with a lifecycle rule. It is long enough for every earlier
+/// backup to expire.
 const IDLE: std::ops::Range<u64> = BEGIN + 30 * DAY..BEGIN + 35 * DAY + LIFETIME;
 
 pub(super) struct World {
@@ -39,29 +44,30 @@ pub(super) struct World {
     pub(super) targets: Vec<Target>,
     pub(super) site: Arc<Mutex<SimulatedCluster>>,
     pub(super) owner: KeyOwner,
-    /// Whether the owner turns encryption on, at once or some day.
+    /// Whether the operator turns encryption on, either from the start or on a later day.
     encrypts: bool,
-    /// Whether today's configuration lacks `encrypt` by mistake.
+    /// Whether `encrypt` is missing from today's configuration by mistake.
     lacks_encrypt: bool,
-    /// Whether today began with an unfinished upload. Even a node without `encrypt` settles that.
+    /// Whether today began with an unfinished upload. Even a node without `encrypt` cleans that up.
     has_leftovers: bool,
     /// The true time in milliseconds since 1970.
     pub(super) now: u64,
     zero: Instant,
     /// The error of the wall clock.
     pub(super) offset: i64,
+    /// The number of clusters that have been created.
     founded: u64,
     versions: u64,
     /// Each database version with its start time. A restore can bring back an earlier version.
     pub(super) version_times: Arc<Mutex<Vec<(u64, u64)>>>,
     saved: Option<DiskImage>,
-    /// Multiplies the chances of lost data, images that are put back, takeovers and refused reads.
+    /// Multiplies the chances of lost data, restored disk images, takeovers and refused reads.
     pub(super) rare_factor: u64,
     pub(super) counts: Counts,
 }
 
 impl World {
-    /// Twelve seeds in a row give all combinations of encryption, targets and removers.
+    /// Twelve consecutive seeds cover all combinations of encryption, targets and removers.
     pub(super) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let (encrypts, has_two) = (seed & 1 != 0, seed & 2 != 0);
@@ -215,7 +221,7 @@ impl World {
         self.count("backups now");
     }
 
-    /// Looks at what the node has done at a target.
+    /// Records and checks what the node has done at a target.
     fn note(&mut self, at: usize) {
         let has_changed = self.targets[at].note_files(self.now, &self.owner, &os::lock(&self.site));
         let must_rest = self.lacks_encrypt && !self.has_leftovers;
@@ -238,7 +244,7 @@ impl World {
         self.check_restores();
     }
 
-    /// Plays those who remove files from an append-only target.
+    /// Runs the lifecycle rule or `prune`, which remove old files from an append-only target.
     fn remove_old(&mut self, at: usize) {
         let target = &mut self.targets[at];
         let cluster = os::lock(&self.site).cluster.clone();
@@ -255,7 +261,7 @@ impl World {
         }
     }
 
-    /// Notes a fault that may prevent today's backups at all targets.
+    /// Records a fault that may prevent today's backups at all targets.
     fn disturb(&mut self, what: &'static str) {
         self.targets.iter_mut().for_each(|target| target.healthy_days = 0);
         self.count(what);
@@ -286,7 +292,7 @@ impl World {
             self.count(if self.owner.field().is_some() { "keys changed" } else { "encryption on" });
             self.owner.change(1 + self.random.below(2));
         }
-        // Only an encrypted backup can tell a node that its configuration is wrong.
+        // A node can only detect that `encrypt` is missing if the last backup is encrypted.
         let tells = |it: &Target| it.records().last().is_some_and(|it| it.recipient.is_some());
         self.lacks_encrypt = self.targets.iter().all(tells) && self.random.chance(80);
         if self.lacks_encrypt {
@@ -311,7 +317,7 @@ impl World {
         if target.gone > 0 {
             os::lock(&target.shared).power = Some(0);
         }
-        // Somebody mounts the disk again before the lifecycle rule has emptied it.
+        // The disk is usually mounted again soon, before the lifecycle rule has emptied it.
         let is_urgent = target.remover == Remover::Lifecycle && target.disks.mounted.is_none();
         if random.chance(if is_urgent { 800 } else { 100 }) {
             let disk = random.below(target.disks.count as u64 + 1);
@@ -348,12 +354,13 @@ impl World {
         os::lock(&self.version_times).push((self.versions, self.now));
     }
 
+    /// Records that the version has changed without a write, as after a restore.
     fn note_break(&mut self) {
         os::lock(&self.version_times).push((os::lock(&self.site).version, self.now));
     }
 
     /// Loses the data directory. The next cluster starts from a backup or with an empty table. If
-    /// the restore asks, the owner names any timeline.
+    /// the restore asks for a timeline, the operator picks a random one.
     fn lose_data(&mut self) {
         let (keys, choice) = (self.owner.all(), self.random.next());
         let restored = self.random.chance(700).then(|| {
@@ -367,7 +374,8 @@ impl World {
         let data = self.data();
         fs::create_dir(&data).expect("a folder can be made");
         let cluster = (format!("cluster-{}", self.founded), data.join("db"), self.random.next());
-        // Unless they are later than the loaded one, it descends from these or gives them up.
+        // The new cluster descends from the stored states or abandons them, except for those that
+        // are later than the restored one.
         let stored = self.targets.iter().flat_map(Target::states).map(|it| it.0).collect();
         let from = restored.as_ref().map(|(file, origin)| (file.as_path(), origin, stored));
         let site = SimulatedCluster::found(cluster, Arc::clone(&os::lock(&self.site).model), from);
@@ -376,7 +384,8 @@ impl World {
         self.note_break();
     }
 
-    /// Makes the node go on alone. The other side still writes, and stores a backup.
+    /// Simulates a takeover, after which the node continues as a new cluster. The old cluster still
+    /// writes, and stores a backup.
     fn take_over(&mut self) {
         let name = format!("takeover-{}", self.now);
         let path = self.data().join("old side");
@@ -384,7 +393,7 @@ impl World {
         self.disturb("takeover");
         self.versions += 1;
         os::lock(&old).write(self.versions, 100);
-        // Its clock is ahead, so that a backup is due and seems to be the newest.
+        // The old cluster's clock is ahead, so that its backup is due and appears to be the newest.
         self.offset = i64::try_from(2 * DAY).expect("it is small");
         self.lacks_encrypt = false;
         self.set_clock();

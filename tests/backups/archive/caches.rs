@@ -1,4 +1,6 @@
-//! A damaged file costs only the moments that need its data. Indexes and lists hold none.
+//! Damages each file at a backup target in turn, and checks that only the points in time that need
+//! the file's data become unrestorable. Indexes, lists and other metadata are only caches, so
+//! losing them must lose no data.
 
 use std::fs;
 use std::ops::RangeInclusive;
@@ -31,12 +33,13 @@ const HARMS: [Harm; 3] = [Harm::Emptied, Harm::Removed, Harm::Flipped];
 struct KnownState {
     timeline: String,
     entry: u64,
-    /// The backups from which the log leads to it, each with its entry.
+    /// The backups from which the archive leads to this state, each with its entry.
     backups: Vec<(String, u64)>,
     rows: Vec<String>,
 }
 
-/// A target with two timelines. The first has three backups, a load, merged pieces and two leaders.
+/// A target with two timelines. The first has three backups, a load, merged archive log files and
+/// two leaders.
 struct WrittenTarget {
     target: TestTarget,
     folder: PathBuf,
@@ -48,6 +51,7 @@ fn write(server: &Server) -> u64 {
     await_archived(server)
 }
 
+/// Requests a backup, and returns its name and entry.
 fn newest_backup(server: &Server) -> (String, u64) {
     let entry = applied(server);
     assert_eq!(server.post_bytes("/backups", b"").status(), 200);
@@ -90,6 +94,7 @@ fn entries_in(name: &str, bytes: &[u8], timeline: &str) -> Option<RangeInclusive
 }
 
 impl KnownState {
+    /// Whether every way of restoring this state needs the file `name`, which contains `bytes`.
     fn needs(&self, name: &str, bytes: &[u8]) -> bool {
         let held = entries_in(name, bytes, &self.timeline);
         self.backups.iter().all(|(backup, entry)| {
@@ -145,7 +150,7 @@ impl WrittenTarget {
         check(self.latest(), &LATEST);
     }
 
-    /// Each cache suffers all harms, and each other file `count` of them.
+    /// Applies every kind of damage to each metadata file, and `count` kinds to each other file.
     fn harm_each_file(&self, count: usize) {
         let (mut random, mut files) = (Random(74), files_in(&self.folder));
         files.sort();
@@ -180,7 +185,7 @@ impl WrittenTarget {
         output
     }
 
-    /// What the reading commands say.
+    /// The output of the commands that read the archive.
     fn answers(&self) -> Value {
         let from = self.target.beside("backup.json").display().to_string();
         let old = &self.states[0].timeline;

@@ -1,4 +1,5 @@
-//! `--at` is exact or refuses after the clock has gone back.
+//! Tests that after the server's clock has been set back, `restore --at TIME` either restores
+//! exactly the state at that time or refuses.
 
 use std::fs;
 
@@ -23,7 +24,8 @@ fn start(config: &str, faults: &Faults) -> Server {
     server
 }
 
-/// Writes under a clock that is off by `hours`. Returns the state, and a time at which it held.
+/// Writes while the clock is off by `hours`. Returns the new state, and an `--at` argument for a
+/// time at which that state was current.
 fn write(server: &Server, faults: &Faults, hours: i32) -> (Vec<String>, String) {
     faults.begin("one", Fault::Clock(hours * HOUR));
     server.execute(&[&format!("INSERT INTO t VALUES({hours})")]);
@@ -32,7 +34,8 @@ fn write(server: &Server, faults: &Faults, hours: i32) -> (Vec<String>, String) 
     (contents(server), format!("@{time}"))
 }
 
-/// Like [`write`] after a boot, so that a later clock means that time has passed.
+/// Like [`write`], but restarts the server first, so that the server treats a later clock as
+/// elapsed time.
 fn boot(server: &mut Server, faults: &Faults, hours: i32) -> (Vec<String>, String) {
     server.terminate(rustix::process::Signal::TERM);
     faults.begin("one", Fault::Clock(hours * HOUR));
@@ -51,7 +54,7 @@ fn a_time_that_occurred_twice_is_refused() {
         let before = boot(&mut server, &faults, -9);
         let first_time = boot(&mut server, &faults, -7);
         boot(&mut server, &faults, -6);
-        // The new leader must find the last time behind a file that has none.
+        // The new leader must find the last timestamp even if the newest archive log file has none.
         for _ in 0..2 {
             server.restart();
             await_archived(&server);

@@ -1,4 +1,5 @@
-//! Archives with missing, damaged and foreign files.
+//! Tests restores and verification when the archive has missing or damaged files, or files of
+//! another cluster.
 
 use std::fs;
 
@@ -83,7 +84,7 @@ fn a_failed_proof_is_an_alarm() {
     let first = status(&server)["last_name"].take();
     server.kill9();
     fs::write(target.folder().join(first.as_str().unwrap()), "spoilt").unwrap();
-    // Without its catalogue, the node takes one copy at once and then none for a long time.
+    // Without its catalogue, the node takes one backup immediately and then none for a long time.
     fs::remove_file(target.folder().join("b.gz.catalogue.json")).unwrap();
     server.start();
     await_log(&server, "an alarm", |log| log["alarm"].to_string().contains("failed its proof"));

@@ -1,4 +1,6 @@
-//! Histories that compete at a target: the user chooses, and a restored cluster needs no question.
+//! Tests targets that hold diverged timelines: series of states of which neither continues the
+//! other. A restore must ask the user to choose one, but must not ask if one cluster was restored
+//! from the other.
 
 use std::fs;
 use std::path::Path;
@@ -16,6 +18,7 @@ use crate::support::server::{Options, Server, run};
 
 pub(super) const LATEST: [&str; 2] = ["--at", "latest"];
 
+/// Runs the client against `server`, asserts that it succeeds, and returns its standard output.
 pub(super) fn on(server: &Server, test_target: &TestTarget, words: &[&str]) -> String {
     let (status, output, said) =
         client(test_target, &[&["-H", &server.http().to_string()], words].concat());
@@ -23,7 +26,7 @@ pub(super) fn on(server: &Server, test_target: &TestTarget, words: &[&str]) -> S
     output
 }
 
-/// Adds a row, stores everything, and returns the contents.
+/// Adds a row, runs `backups now`, and returns the database's contents.
 pub(super) fn write(server: &Server, test_target: &TestTarget) -> Vec<String> {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     on(server, test_target, &["backups", "now"]);
@@ -34,12 +37,13 @@ fn listed(test_target: &TestTarget) -> Value {
     serde_json::from_str(&client(test_target, &["backups", "--json"]).1).unwrap()
 }
 
-/// The names in a question, the history that was stored last first.
+/// The timelines that a refused restore offers to choose from, the most recently stored first.
 pub(super) fn names(question: &str) -> Vec<&str> {
     question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline=")).collect()
 }
 
-/// Archives a cluster, loses it, and returns its contents and a new cluster with an empty table.
+/// Archives a cluster and then destroys it. Returns its contents, and a new cluster that has an
+/// empty table and the same target.
 fn after_empty_restart(test_target: &TestTarget) -> (Vec<String>, Server) {
     let config = test_target.config(&fields());
     let old = archiving(&config);
@@ -50,6 +54,7 @@ fn after_empty_restart(test_target: &TestTarget) -> (Vec<String>, Server) {
     (lost, archiving(&config))
 }
 
+/// Writes an `-auto-restore` file for the target, and returns the flag and its value.
 pub(super) fn restore_file(test_target: &TestTarget, more: &Value) -> [String; 2] {
     let mut config =
         json!({ "type": "file", "sub": { "dir": test_target.folder(), "name": "b.gz" } });
@@ -198,7 +203,7 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
         server.start();
         on(&server, &test_target, &["backups", "now"]);
         assert_eq!(restored(&test_target, moment), Ok(last_night.clone()), "{more}");
-        // The numbers of its entries pass those of the history that was left.
+        // Write until the entry numbers exceed those of the abandoned timeline.
         (0..4).for_each(|_| drop(write(&server, &test_target)));
         let now = write(&server, &test_target);
         let (_, question) = restored(&test_target, moment).unwrap_err();

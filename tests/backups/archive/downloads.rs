@@ -1,4 +1,5 @@
-//! What reading an archive costs: each file is downloaded once, and a lack of room has a remedy.
+//! Tests the cost of reading an archive: each file is downloaded once, the number of requests does
+//! not grow with each restart, and a lack of disk space is reported with a remedy.
 
 use std::process::Command;
 

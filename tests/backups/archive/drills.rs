@@ -1,4 +1,6 @@
-//! A restored cluster descends only from what it has loaded, and a drill hides nothing.
+//! Tests clusters that are restored from a target and then back up to the same target, as in a
+//! restore drill. Such a cluster descends only from the state that it loaded, and must not hide
+//! later writes of the original cluster.
 
 use std::fs;
 
@@ -9,7 +11,7 @@ use super::{after, archiving, assert_refused, await_archived, contents, fields, 
 use crate::backups::test_target::TestTarget;
 use crate::support::server::{Options, Server};
 
-/// Adds a row that only the log has, and returns the contents.
+/// Adds a row that is in the archive but in no backup, and returns the database's contents.
 fn write_to_log(server: &Server) -> Vec<String> {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(server);
@@ -94,7 +96,7 @@ fn a_drill_that_wrote_nothing_raises_no_question() {
 #[test]
 fn a_drill_does_not_outrank_an_idle_cluster_that_is_alive() {
     drill_beside_idle_cluster(write);
-    // The next backup of production is then a new copy.
+    // In this case, the next `backups now` on production takes a new backup.
     drill_beside_idle_cluster(|production, _| write_to_log(production));
 }
 

@@ -1,5 +1,5 @@
-//! Encrypted targets: nothing shows in clear, stock `age` opens the copies, and a node needs no
-//! key.
+//! Tests encrypted backup targets: no data is stored unencrypted, the stock `age` program can
+//! decrypt the backups, and a node needs only the public key.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, skipping};
 
-/// Makes a key beside the shelf. Returns the public key and the file of the secret one.
+/// Generates a key pair next to the target. Returns the public key and the path of the secret key.
 pub(super) fn keygen(target: &TestTarget, name: &str) -> (String, String) {
     let file = target.beside(name).display().to_string();
     let (code, public, said) = client(target, &["keygen", "-o", &file]);
@@ -24,6 +24,7 @@ pub(super) fn keygen(target: &TestTarget, name: &str) -> (String, String) {
     (public.trim().to_owned(), file)
 }
 
+/// The fields that turn the archive on, extended or overridden by `more`.
 pub(super) fn with(more: &Value) -> Value {
     let mut all = fields();
     all.as_object_mut().expect("fields").extend(more.as_object().expect("fields").clone());
@@ -103,7 +104,7 @@ fn a_node_with_only_the_public_key_leaves_nothing_in_clear() {
     assert_eq!(client(&target, &words).0, 0);
     assert_eq!(contents(&server), state);
     assert!(!target.beside("cache").exists());
-    // The key can leave the machine once it has its data.
+    // The secret key can be removed from the host once the node has restored its data.
     fs::remove_file(key).unwrap();
     empty.restart();
 }
@@ -166,7 +167,7 @@ fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "200ms" });
     let mut server = archiving(&target.config(&with(&more)));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    // The first backup may hold the table already, and the test needs two files of the log.
+    // The first backup may already contain the table, and the test needs two archive log files.
     await_archived(&server);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_copy(&server, await_archived(&server));

@@ -1,4 +1,5 @@
-//! A command gives the right moment of the right cluster, or it changes nothing.
+//! Tests that a command on the archive either uses exactly the requested point in time of the
+//! intended cluster, or changes nothing.
 
 use std::fs;
 
@@ -24,7 +25,7 @@ fn timeline(server: &Server) -> String {
     status(server)["log"]["timeline"].as_str().expect("it archives").to_owned()
 }
 
-/// The fields of `-auto-restore` for the shelf's archive.
+/// The fields of an `-auto-restore` file that reads the target's archive.
 fn place(target: &TestTarget) -> Value {
     let config = fs::read(target.beside("backup.json")).expect("it was written");
     let config: Value = serde_json::from_slice(&config).expect("it is JSON");
@@ -43,7 +44,7 @@ fn a_time_behind_the_archive_needs_the_word_of_its_cluster() {
     assert_eq!(server.post_bytes("/db/archive/state?at=now", b"").status(), 200);
     assert_refused(restored(&target, &["--at", "now"]), 2, &["ends before", &way]);
 
-    // The new leader sends what it has at once, and then nothing for a long time.
+    // The new leader uploads its pending entries immediately, and then nothing for a long time.
     server.kill9();
     more["log"] = json!("1000h");
     target.config(&more);
@@ -109,7 +110,7 @@ fn the_advice_of_a_stale_restore_leads_to_the_later_writes() {
     let target = TestTarget::new();
     let config = target.config(&fields());
     let mut lost = archiving(&config);
-    // The first copy may be older than the table.
+    // The first backup may be older than the table, so force a new one with a load.
     lost.post_bytes("/db/load", &lost.get("/db/backup").body);
     await_copy(&lost, applied(&lost));
     lost.execute(&[INSERT]);

@@ -1,4 +1,5 @@
-//! A folder that is set up for a group shares the copies and the archive with it.
+//! Tests that if the target's directory is set up for a Unix group (setgid and group-readable), the
+//! group can read all backups and the archive.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

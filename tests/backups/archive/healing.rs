@@ -1,4 +1,5 @@
-//! A single node takes damaged pages from its own backups, and keeps every write.
+//! Tests that a single node repairs a corrupt database page from its own backups and archive,
+//! without losing any write.
 
 use super::{archiving, await_archived, client, contents, fields};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
@@ -7,7 +8,8 @@ use crate::support::{corrupt, eventually, hurry};
 
 const NEEDLE: &str = "a row that no copy has, but only the log";
 
-/// Returns what the node holds before its page rots.
+/// Writes a row, stops the node, and corrupts the page that holds the row. Returns the database's
+/// contents from before the corruption.
 fn rot_after_writes(server: &mut Server) -> Vec<String> {
     server.execute(&[&format!("INSERT INTO t(v) VALUES('{NEEDLE}')")]);
     await_archived(server);

@@ -1,6 +1,10 @@
-//! Plays random histories on a node and on plain SQLite, and asks for moments, tables and reverts.
+//! A randomised test of restores and reverts. It runs the same random writes on a node and on plain
+//! SQLite, and then asks the client to restore a point in time, to restore tables, or to revert an
+//! entry.
 //!
-//! Each answer must be exactly right, or a refusal that has changed nothing.
+//! Each request must either produce exactly the state that the `oracle` module computes from plain
+//! SQLite, or be refused without changing anything. `HISTORY_FIRST` and `HISTORY_SEEDS` choose the
+//! seeds, and `HISTORY_SHOW` prints each scenario.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +22,7 @@ use crate::support::{Random, database, environment_number};
 
 const QUESTIONS: usize = 10;
 
-/// Each schema takes one line of each group.
+/// A schema consists of one randomly chosen alternative from each group.
 const SCHEMAS: &[&[&str]] = &[
     &[
         "CREATE TABLE customer(id INTEGER PRIMARY KEY, name TEXT, serial)",
@@ -55,7 +59,7 @@ const SCHEMAS: &[&[&str]] = &[
     &["PRAGMA foreign_keys=ON", "PRAGMA foreign_keys=ON", "PRAGMA foreign_keys=OFF"],
 ];
 
-/// `$` is a word, `?` a digit, and `#` a number that never repeats.
+/// In these templates, `$` stands for a word, `?` for a digit, and `#` for a unique number.
 const INSERTS: &[&str] = &[
     "INSERT INTO customer(name, serial) VALUES('$', #), ('$', -#)",
     "INSERT INTO sale(customer, buyer, serial) SELECT id, serial, # * 1000 + id FROM customer",
@@ -79,6 +83,7 @@ const CHANGES: &[&str] = &[
     "VACUUM",
 ];
 
+/// What the client is asked to restore or revert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Question {
     Moment,
@@ -87,7 +92,7 @@ enum Question {
     Revert,
 }
 
-/// How many answers were exact, and how many were refusals.
+/// For each kind of request, how many gave the exact result and how many were refused.
 type Tally = BTreeMap<Question, (u32, u32)>;
 
 struct History {
@@ -95,11 +100,12 @@ struct History {
     target: TestTarget,
     server: Server,
     plain: Connection,
-    /// The truth after each entry.
+    /// The state of plain SQLite after each entry.
     states: BTreeMap<u64, State>,
-    /// Each entry that can be asked for, with a later time and the truth at that time.
+    /// Each entry that a request can refer to, with a time just after it and the state at that
+    /// time.
     entries: Vec<(u64, String, State)>,
-    /// An earlier backup.
+    /// An earlier backup, for the next load.
     file: Vec<u8>,
     serial: u64,
     scenario: Vec<String>,
@@ -153,6 +159,7 @@ impl History {
         from[usize::try_from(self.random.below(from.len() as u64)).unwrap()]
     }
 
+    /// Runs a few random writes, sometimes while the target is unavailable, and sometimes a load.
     fn go_on(&mut self) {
         let (folder, away) = (self.target.folder(), self.target.beside("away"));
         let is_away = self.random.below(12) == 0;
@@ -177,7 +184,7 @@ impl History {
         }
     }
 
-    /// Sends a statement, and with it those of other writers.
+    /// Sends the statement from `template` concurrently with `others` inserts by other writers.
     fn write(&mut self, template: &str, others: u64) {
         self.serial += 10;
         let mut sql = String::new();
@@ -226,7 +233,7 @@ impl History {
         database::open(&path)
     }
 
-    /// Goes on from a file that has been judged.
+    /// Makes plain SQLite continue from `file`, a state of the node that the caller has accepted.
     fn adopt(&mut self, file: &[u8]) {
         let source = self.open(file);
         let copy = rusqlite::backup::Backup::new(&source, &mut self.plain).unwrap();
@@ -254,6 +261,7 @@ impl History {
         *counts = (counts.0 + u32::from(is_exact), counts.1 + u32::from(!is_exact));
     }
 
+    /// Runs the client. Returns `true` if it succeeded, and `false` if it refused.
     fn run(&mut self, words: &[&str]) -> bool {
         let port = self.server.http().port().to_string();
         let (status, shown, said) = client(&self.target, &[&["-p", &port], words].concat());
@@ -274,7 +282,7 @@ impl History {
         fs::remove_file(&path).ok();
         let config = self.target.beside("backup.json");
         let mut words = vec!["restore", "-o", path.to_str().unwrap(), &moment[0], &moment[1]];
-        // Without it, the state comes from the local past.
+        // Without `--from`, the state comes from the node's undo log.
         if place.is_multiple_of(2) {
             words.extend(["--from", config.to_str().unwrap()]);
         }
@@ -284,6 +292,8 @@ impl History {
         is_done
     }
 
+    /// Requests a restore of tables or a revert, and checks the result. Returns `false` if the
+    /// client refused.
     fn ask_change(&mut self, question: Question, place: usize) -> bool {
         let entry = self.entries[place].0;
         let (live, old, number) =

@@ -1,4 +1,5 @@
-//! A broken index gets one verdict everywhere. Backups keep the rows for `--reindex`.
+//! Tests databases with a corrupt SQL index. Every way of restoring one refuses it in the same way,
+//! but backups are still kept, because `restore --reindex` can recover their rows.
 
 use std::fs;
 
@@ -15,7 +16,8 @@ const ROWS: &str = "CREATE TABLE t(a, b); INSERT INTO t VALUES(1, 5), (2, 6), (3
 
 const WORDS: [&str; 2] = ["row 1 missing from index i", "restore --reindex"];
 
-/// Makes a database whose indexes `i` and `j` hold column `a`, whatever their SQL says.
+/// Creates a database whose indexes `i` and `j` really index column `a`, but are declared with the
+/// given SQL. Returns its path.
 fn file(target: &TestTarget, name: &str, [i, j]: [&str; 2]) -> String {
     let path = target.beside(name);
     database::create(&path, ROWS);
@@ -75,7 +77,7 @@ fn a_file_is_refused_alike_until_its_indexes_are_built_anew() {
 fn backups_of_a_broken_index_are_kept_and_say_so() {
     let target = TestTarget::new();
     let server = Options::default().flags(&["-auto-backup", &target.config(&fields())]).start();
-    // SQLite cannot judge the indexes of a table while one of them needs an unknown function.
+    // SQLite cannot check the indexes of a table while one of them needs an unknown function.
     let bad = file(&target, "bad.db", ["CREATE INDEX i ON t(b)", "CREATE INDEX j ON t(mine(a))"]);
     assert_says(run(&target, &server, &["restore", &bad]), 0, &[]);
     await_copy(&server, applied(&server));

@@ -1,4 +1,6 @@
-//! Later writes are judged by the rows that they have changed. Plain SQLite says what is right.
+//! Tests how `revert` and table restores treat the writes that followed a mistake. Whether a later
+//! write conflicts depends on the rows that it changed. The expected result is what plain SQLite
+//! produces from the same writes without the mistake.
 
 use std::process::{Command, Stdio};
 
@@ -25,7 +27,7 @@ const EDIT: &str = "UPDATE t SET n = 7 WHERE id = 5";
 const BY_NAME: &str = "UPDATE t SET n = 0 WHERE id IN
     (SELECT u.id FROM t u JOIN p ON p.id = u.p WHERE name = 'a')";
 
-/// Returns the entry of the mistake.
+/// Runs `start`, then `mistake`, then the `later` statements. Returns the entry of the mistake.
 fn play(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
     server.execute(&[start]);
     server.execute(&[mistake]);
@@ -36,7 +38,8 @@ fn play(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
     entry
 }
 
-/// An empty `refusal` means that the command succeeds.
+/// Runs the client, and asserts that it fails with a message that contains `refusal`. If `refusal`
+/// is empty, asserts that it succeeds.
 #[track_caller]
 fn run(server: &Server, words: &[&str], refusal: &str) {
     let mut command = Command::new(client_program());
@@ -197,7 +200,7 @@ fn a_trigger_that_stores_the_time_does_not_make_a_later_addition_doubtful() {
              CREATE TRIGGER touch AFTER UPDATE ON t
              BEGIN UPDATE t SET updated_at = {time} WHERE id = new.id; END"
         );
-        // Without an option, it succeeds only if no statement needs repeating.
+        // Without options, the revert succeeds only if no statement needs to be repeated.
         run(&server, &["revert", &play(&server, &start, ZERO, &[ADD])], "");
         assert_as_without_mistake(&server, &start, &[ADD]);
         assert_eq!(server.value("SELECT group_concat(id) FROM t WHERE updated_at NOTNULL"), "3");

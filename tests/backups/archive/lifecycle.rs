@@ -1,4 +1,4 @@
-//! The archive across leaders, restarts, outages of the target, and retention.
+//! Tests the archive across changes of leader, restarts, outages of the target, and retention.
 
 use std::fs;
 
@@ -56,7 +56,7 @@ fn entries_that_are_gone_become_a_gap_with_a_copy_behind_it() {
     let lost = applied(&server);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     server.post_bytes("/snapshot", b"");
-    // The cut of the log reaches the disk with the next write.
+    // The compaction of the Raft log reaches the disk only with the next write.
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     server.kill9();
     server.change_flags(&["-auto-backup", &config]);

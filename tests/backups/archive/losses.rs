@@ -1,4 +1,5 @@
-//! The daily check: a lost or changed file raises the alarm, and a new backup follows.
+//! Tests the leader's daily check of the files at a target. A lost or changed file must raise an
+//! alarm and cause a new backup.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -25,7 +26,7 @@ const PROBE: &str = "/readyz?backup_max_age=26h";
 const LARGE: [&str; 2] =
     ["INSERT INTO t VALUES(0, printf('%.*c', 12000000, 'x'))", "DELETE FROM t"];
 
-/// A server without a timetable, whose wall clock can be moved.
+/// An archiving server that has no backup schedule, and whose wall clock the test can move.
 struct Site {
     server: Server,
     faults: Faults,
@@ -37,7 +38,7 @@ impl Site {
         Self::start_after(None, target, more)
     }
 
-    /// The first backup has what `sql` writes.
+    /// Like `start`, but first runs `sql`, so that the first backup contains its writes.
     fn start_after(sql: Option<&str>, target: &TestTarget, mut more: Value) -> Self {
         (more["log"], more["timestamp"]) = (json!("50ms"), json!(true));
         (more["keep"], more["interval"]) = (json!("30d"), Value::Null);
@@ -56,7 +57,8 @@ impl Site {
         Self { server, faults, days: 0 }
     }
 
-    /// The box is off for a day, and `meanwhile` happens. Returns the status after the check.
+    /// Stops the server, runs `meanwhile`, and starts the server again a day later. Returns the
+    /// archive's status after the daily check.
     fn next_day(&mut self, meanwhile: impl FnOnce()) -> Value {
         let checked = status(&self.server)["log"]["checked"].take();
         self.server.terminate(Signal::TERM);
@@ -72,6 +74,7 @@ fn await_probe(server: &Server, status: u16) {
     eventually("the probe", WAIT_MAX, || (server.get(PROBE).status() == status).then_some(()));
 }
 
+/// Whether `/backups` lists `entry` as restorable.
 fn promises(server: &Server, entry: u64) -> bool {
     let spans = server.get("/backups").json()["targets"][0]["histories"][0]["log"].take();
     let entries = |it: &Value| it["first_entry"].as_u64()..=it["last_entry"].as_u64();
@@ -217,7 +220,7 @@ fn a_sync_makes_up_for_lost_log_files() {
     }
 }
 
-/// A new box that is restored from the target, and writes to it.
+/// Starts a new node that is restored from the target and then backs up to it.
 fn successor(target: &TestTarget, keep: &str) -> Server {
     let url = format!("file://{}/b.gz?min_free=0&keep={keep}", target.folder().display());
     let server = Options::default().flags(&["-auto-backup", &url, "-auto-restore", &url]).start();
@@ -289,7 +292,7 @@ fn monitors_go_by_the_checked_log_between_full_backups() {
     let (target, monitor) = (TestTarget::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let url = format!("http://{}/", monitor.local_addr().unwrap());
     monitor.set_nonblocking(true).unwrap();
-    // A smaller database gets a full backup every day.
+    // The database must be large, because a small one gets a full backup every day.
     let large = "CREATE TABLE large AS SELECT randomblob(5100000)";
     let mut site = Site::start_after(Some(large), &target, json!({ "heartbeat": url }));
     for _ in 0..3 {
@@ -328,7 +331,7 @@ fn a_bucket_is_checked_without_downloads_also_by_the_next_leader() {
         await_archived(&second);
         let downloads = || ["b.gz.log/0000", "_b.gz"].map(|it| bucket.proxy.count(&["GET", it]));
         let before = downloads();
-        // The service refuses a wrong clock, so the checks are asked for.
+        // S3 rejects requests from a wrong clock, so request the check instead of moving the clock.
         second.post_bytes("/backups", b"");
         let log = await_log(&second, "a check", |log| log["checked"].is_string());
         assert_eq!((downloads(), &log["lost"]), (before, &json!([])));

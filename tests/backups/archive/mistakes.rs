@@ -1,8 +1,9 @@
-//! A mistake is taken back after twenty later writes. The truth is what plain SQLite makes of all
-//! requests but the mistake.
+//! A randomised test of reverts on the schemas of sample applications. It makes a mistake, runs
+//! twenty later writes, and then reverts the mistake or restores the deleted rows. The expected
+//! result is what plain SQLite produces from all requests except the mistake.
 //!
 //! A later write is left out if the mistake changes how many rows it touches, or which key it gets.
-//! `MISTAKE_CLIENT` names another client, to compare with.
+//! Set `MISTAKE_CLIENT` to the path of another client program to compare its results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,7 +42,7 @@ struct Trial {
     random: Random,
     target: TestTarget,
     server: Server,
-    /// Plain SQLite with the mistake, and without it.
+    /// Plain SQLite with the mistake (`with_mistake`) and without it (`without_mistake`).
     real: Connection,
     truth: Connection,
     serial: u64,
@@ -87,7 +88,7 @@ impl Trial {
             real,
             truth,
             serial: 100,
-            // Half of the seeds, and not in step with the choice of the application.
+            // True for half of the seeds, independently of which application the seed selects.
             gives_from: seed.count_ones() % 2 == 1,
             scenario: Vec::new(),
         }
@@ -103,7 +104,8 @@ impl Trial {
         template.chars().map(letter).collect()
     }
 
-    /// Runs a write everywhere, unless it fails or depends on the mistake.
+    /// Runs a write on the node and on both plain databases, unless it fails or depends on the
+    /// mistake. Returns whether the write was run.
     fn write(&mut self, sql: &str) -> bool {
         let effects = [&self.real, &self.truth].map(|plain| {
             plain.execute_batch("SAVEPOINT write").unwrap();
@@ -123,6 +125,8 @@ impl Trial {
         is_apart
     }
 
+    /// Makes the mistake, runs the later writes, and tries to undo the mistake. Returns the kind of
+    /// command that was used, and its outcome.
     fn play(&mut self, app: &SampleApp, mistake: &str) -> (&'static str, Outcome) {
         await_copy(&self.server, 0);
         assert!(self.write(&expanded(app.schema)));
@@ -164,7 +168,7 @@ impl Trial {
             .collect()
     }
 
-    /// Runs a command, and again with each option that it advises.
+    /// Runs a client command, and repeats it with each option that a refusal advises.
     fn ask(&mut self, words: Vec<&str>, is_restore: bool) -> Outcome {
         let (host, mut outcome) = (self.server.http().to_string(), Outcome::AtOnce);
         let mut words: Vec<String> =
@@ -206,7 +210,8 @@ impl Trial {
     }
 }
 
-/// Writes out `n` and the triggers for `stamp`.
+/// Expands the shorthands in a schema: `FROM n` selects the numbers 1 to 30, and `STAMP table`
+/// creates the triggers that maintain the table's `stamp` column.
 fn expanded(schema: &str) -> String {
     let numbers = "FROM (WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 30) SELECT i FROM n)";
     let statement = |sql: &str| match sql.trim().strip_prefix("STAMP ") {
@@ -228,9 +233,13 @@ fn tables(file: &Connection) -> Vec<String> {
     file.prepare(sql).unwrap().query_map([], |row| row.get(0)).unwrap().flatten().collect()
 }
 
-/// All definitions and rows. Of a time, it counts only whether it was set. An id that the mistake
-/// has used up is not given again, so the ids of payments do not count. A restore leaves the log
-/// and the times as the mistake has made them.
+/// Returns all definitions and rows, normalised for comparison:
+///
+/// * For a timestamp, only whether it was set is compared.
+/// * The ids of new payments are ignored, because an id that the mistake used is not assigned
+///   again.
+/// * After a restore, the `audit` table and the timestamps are ignored, because a restore leaves
+///   them as the mistake made them.
 fn rows(file: &Connection, is_restore: bool) -> BTreeSet<String> {
     let mut lines = database::rows(file, "SELECT name, sql FROM sqlite_schema");
     for table in tables(file).iter().filter(|table| !(is_restore && *table == "audit")) {

@@ -1,4 +1,9 @@
-//! The archive: every moment can be restored, and damage never yields a wrong state.
+//! Tests the archive: the log entries that the leader stores at a backup target between backups,
+//! for point-in-time recovery. Every point in time must be restorable, and a damaged archive must
+//! never yield a wrong state.
+//!
+//! This file has the shared helpers, which start an archiving server, wait for its uploads, and
+//! restore from the target with the client.
 
 #[cfg(test)]
 mod caches;
@@ -64,13 +69,15 @@ use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, ports};
 
-/// The fields that turn the archive on. Copies are taken only when the archive needs them.
+/// The configuration fields that turn the archive on. The interval is so long that backups are
+/// taken only when the archive needs them.
 fn fields() -> Value {
     json!({ "log": "50ms", "timestamp": true, "interval": "1000h" })
 }
 
-/// Commands that keep files in the shelf's folder. Files beside it change them: `waits` holds a
-/// copy back, `fails` makes `fetch` fail, and `hides` makes it print nothing.
+/// The commands of a command backend that stores files in the target's directory. A test injects
+/// faults by creating a file next to that directory: `waits` delays the upload of a backup, `fails`
+/// makes `fetch` fail, and `hides` makes `fetch` print nothing.
 fn commands(target: &TestTarget) -> Value {
     fs::create_dir_all(target.folder()).expect("it can be made");
     let begin = format!("cd {} && f=$QUORLITE_BACKUP_NAME", target.folder().display());
@@ -91,10 +98,12 @@ fn archiving(config: &str) -> Server {
     server
 }
 
+/// Waits until the archive's status satisfies `condition`, and returns that status.
 fn await_log(server: &Server, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
     eventually(what, WAIT_MAX, || Some(status(server)["log"].take()).filter(&holds))
 }
 
+/// Waits until the archive has a backup that was taken at or after `entry`.
 fn await_copy(server: &Server, entry: u64) {
     await_log(server, "a copy", |log| log["last_copy_entry"].as_u64() >= Some(entry));
 }
@@ -119,7 +128,8 @@ fn contents(server: &Server) -> Vec<String> {
     database::contents(&path)
 }
 
-/// Runs the client on the shelf's archive. Returns its status, standard output and standard error.
+/// Runs the client on the target's archive. Returns its exit status, standard output and standard
+/// error.
 fn client(target: &TestTarget, words: &[&str]) -> (i32, String, String) {
     run_client(client_program(), target, words)
 }
@@ -127,14 +137,16 @@ fn client(target: &TestTarget, words: &[&str]) -> (i32, String, String) {
 fn run_client(program: &str, target: &TestTarget, words: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(program);
     command.args(words).env("QUORLITE_ARCHIVE", target.beside("backup.json")).stdin(Stdio::null());
-    // Some moments make the client ask the cluster. Without `-H`, nobody answers.
+    // For some points in time, the client queries the cluster. Point it at an unused port, so that
+    // no server answers unless the test passes `-H`.
     command.env("QUORLITE_HOST", format!("127.0.0.1:{}", ports::free_port()));
     let ran = command.env("XDG_CACHE_HOME", target.beside("cache")).output().expect("it runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (ran.status.code().expect("it exits"), text(&ran.stdout), text(&ran.stderr))
 }
 
-/// Restores a moment into a file. Returns its contents, or the status and the message.
+/// Restores the point in time that the arguments in `moment` select into a file. Returns the file's
+/// contents, or the client's exit status and error message.
 fn restored(target: &TestTarget, moment: &[&str]) -> Result<Vec<String>, (i32, String)> {
     let path = target.beside("restored.db");
     fs::remove_file(&path).ok();
@@ -144,6 +156,7 @@ fn restored(target: &TestTarget, moment: &[&str]) -> Result<Vec<String>, (i32, S
     if status == 0 { Ok(database::contents(&path)) } else { Err((status, said)) }
 }
 
+/// Restores the state just after `entry`. See `restored` for the result.
 fn after(target: &TestTarget, entry: u64) -> Result<Vec<String>, (i32, String)> {
     restored(target, &["--before", &(entry + 1).to_string()])
 }
@@ -164,7 +177,8 @@ fn log_files(target: &TestTarget) -> Vec<PathBuf> {
     files
 }
 
-/// Fills a log file without leaving a large row, and returns the file's last entry.
+/// Writes enough to fill one archive log file, without leaving a large row in the database. Returns
+/// the file's last entry.
 fn fill_file(server: &Server) -> u64 {
     server.execute(&[
         "INSERT INTO t VALUES(0, randomblob(1200000))",

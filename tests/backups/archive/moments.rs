@@ -1,4 +1,5 @@
-//! Restores, queries and the history of an intact archive.
+//! Tests restores, queries at a point in time, and `history` on an intact archive, at each kind of
+//! backend.
 
 use std::fs;
 
@@ -29,7 +30,8 @@ fn every_entry_of_a_mixed_workload_is_restored_as_it_was() {
         match if turn < 12 { turn } else { random.below(30) } {
             1 => server.execute(&[&format!("CREATE TABLE t{turn} AS SELECT random() FROM t")]),
             2 => server.execute(&["UPDATE t SET v = randomblob(900) WHERE id % 3 = 1"]),
-            // These changes travel as a detached body.
+            // This change is too large for an entry, so it is stored outside the log, as a detached
+            // body.
             3 if turn == 3 => server.execute(&[
                 "INSERT INTO t VALUES(0, randomblob(9000000))",
                 "DELETE FROM t WHERE id = 0",
@@ -96,7 +98,7 @@ fn a_delete_is_found_looked_behind_and_taken_back() {
     assert_refused(restored(&target, &["--at", "2999-01-01"]), 2, &["in the future"]);
 }
 
-/// Archives some writes at a target, and starts a new cluster from its log.
+/// Archives some writes at a backend of type `kind`, and restores a new cluster from that archive.
 fn go_through(kind: &str, sub: &Value) {
     let (target, mut more) = (TestTarget::new(), fields());
     (more["type"], more["sub"]) = (json!(kind), sub.clone());

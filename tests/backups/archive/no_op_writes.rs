@@ -1,4 +1,6 @@
-//! A write that changed no byte is in the history, and `revert` keeps it or names it.
+//! Tests later writes that changed nothing only because a mistake had already made the same change.
+//! Such a write appears in the history, and a `revert` of the mistake either preserves its effect
+//! or reports it.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! Several targets, targets that are append-only, and what the log costs there.
+//! Tests configurations with several targets, append-only targets and heartbeat URLs, and checks
+//! how many files and uploads the archive needs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +23,8 @@ fn json_in(path: &str) -> Value {
     serde_json::from_slice(&fs::read(path).expect("it is there")).expect("it is JSON")
 }
 
-/// Joins configurations to a list, which becomes the file of the `home` shelf.
+/// Combines two configuration files into a list, which replaces the configuration file of `home`.
+/// Returns the path of that file.
 fn list(home: &TestTarget, configs: [String; 2]) -> String {
     let path = home.beside("backup.json");
     fs::write(&path, json!(configs.map(|it| json_in(&it))).to_string()).expect("it is written");
@@ -38,7 +40,8 @@ fn await_target(server: &Server, label: &str) {
     });
 }
 
-/// Writes a row, and waits until it is sent, so that it gets a file of its own.
+/// Writes a row and waits until it is archived, so that it gets a separate log file. Returns its
+/// entry.
 fn write(server: &Server) -> u64 {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(server)
@@ -91,7 +94,7 @@ fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
     let server = archiving(&config);
     ["usb", "vault"].iter().for_each(|label| await_target(&server, label));
     fs::rename(usb.folder(), usb.beside("away")).unwrap();
-    // A load cuts the log, which the first target still needs.
+    // A load compacts the Raft log, whose entries the first target still needs.
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     let (missed, missed_state) = (applied(&server), contents(&server));
     assert_eq!(server.post_bytes("/db/load", &server.get("/db/backup").body).status(), 200);
@@ -123,7 +126,7 @@ fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
     let (before, file) = ((missed + 1).to_string(), usb.beside("out.db").display().to_string());
     let (code, _, said) = client(&usb, &["restore", "--before", &before, "-o", &file]);
     assert!(code == 0 && said.contains(&usb.folder().display().to_string()), "{said}");
-    // The other target stands in for copies that are all damaged.
+    // If all backups at one target are damaged, the restore uses the other target.
     for name in usb.backups().iter().filter(|name| name.ends_with("_b.gz")) {
         fs::write(usb.folder().join(name), "damaged").unwrap();
     }
@@ -138,7 +141,7 @@ fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
     ["1", "2"].iter().for_each(|label| await_target(&server, label));
     fs::rename(stale.folder(), stale.beside("away")).unwrap();
     for _ in 0..4 {
-        // Entries of one millisecond have the same time.
+        // Entries within one millisecond would have the same timestamp.
         std::thread::sleep(std::time::Duration::from_millis(2));
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_target(&server, "2");

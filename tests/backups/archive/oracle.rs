@@ -1,4 +1,5 @@
-//! Reads a database with plain SQLite, and says what each way back must make of it.
+//! The reference implementation for the randomised test in `histories`. It reads a database's rows
+//! with plain SQLite, and computes the state that a table restore or a revert must produce.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,8 @@ use rusqlite::types::Value;
 
 use crate::support::database;
 
-/// The tables whose rows are compared, with their keys. The full-text index is judged by searches.
+/// The tables whose rows are compared, each with its key column. The full-text index is checked by
+/// searches instead.
 pub(super) const TABLES: [(&str, Option<&str>); 6] = [
     ("customer", Some("id")),
     ("sale", Some("id")),
@@ -20,7 +22,7 @@ pub(super) const TABLES: [(&str, Option<&str>); 6] = [
 /// All names that a customer can have.
 pub(super) const WORDS: [&str; 4] = ["ann", "bob", "cyd", "dan"];
 
-/// Values by the names of their columns.
+/// A row, as a map from column names to values.
 type Row = BTreeMap<String, String>;
 
 /// The sorted rows of each table that exists.
@@ -67,7 +69,8 @@ impl State {
         state
     }
 
-    /// The live state after `revert`. `None` if later writes conflict, so that it must refuse.
+    /// The live state after a `revert` of the change from `before` to `after`. Returns `None` if
+    /// later writes conflict, so that the revert must be refused.
     pub(super) fn without(&self, before: &Self, after: &Self) -> Option<Self> {
         let mut state = self.clone();
         for (table, _) in TABLES {
@@ -101,19 +104,19 @@ impl State {
         Some(state)
     }
 
-    /// Whether these are the expected rows. A column that only one side has may hold anything.
+    /// Whether these are the expected rows. A column that only one side has is ignored.
     pub(super) fn is(&self, expected: &Self) -> bool {
         TABLES.iter().all(|(table, _)| {
             let (mut found, mut expected) =
                 (self.rows(table).to_vec(), expected.rows(table).to_vec());
-            // A row with more columns fits fewer others, so it chooses first.
+            // A row with more columns matches fewer rows, so pair those rows first.
             expected.sort_by_key(|row| usize::MAX - row.len());
             found.len() == expected.len()
                 && expected.iter().all(|row| take(&mut found, |one| agree(one, row)).is_some())
         })
     }
 
-    /// The sales that belong to another customer than the one who made them.
+    /// The serial numbers of the sales that now refer to a different customer than their buyer.
     pub(super) fn misplaced_sales(&self) -> BTreeSet<&String> {
         let is_misplaced = |sale: &&Row| {
             let mut customers = self.rows("customer").iter();
@@ -136,7 +139,8 @@ pub(super) fn orphans(connection: &Connection) -> BTreeSet<String> {
     database::rows(connection, sql).into_iter().collect()
 }
 
-/// Asserts that the file is sound, that its triggers compile, and that searches find the customers.
+/// Asserts that the file is intact, that its triggers compile, and that full-text searches find the
+/// customers.
 pub(super) fn assert_usable(connection: &Connection, what: &str) {
     let rows = |sql: &str| database::rows(connection, sql);
     assert_eq!(rows("PRAGMA integrity_check"), [r#"Text("ok")"#], "{what}");
@@ -153,7 +157,8 @@ pub(super) fn assert_usable(connection: &Connection, what: &str) {
     }
 }
 
-/// Sets back the columns that a change has touched. `None` if one has changed again.
+/// Reverts, in `live`, the columns that differ between `old` and `new`. Returns `None` if one of
+/// them has changed again since.
 fn changed_back(mut live: Row, old: &Row, new: &Row) -> Option<Row> {
     for (column, value) in old.iter().filter(|(column, value)| new.get(*column) != Some(value)) {
         let now = live.insert(column.clone(), value.clone());

@@ -1,4 +1,5 @@
-//! Targets that are away for a while, or that lose a copy.
+//! Tests targets that are temporarily unavailable, or that lose a backup. An unavailable target can
+//! look empty, and the leader must not start a new timeline because of that.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +21,8 @@ fn text(value: &Value) -> String {
     value.as_str().expect("it is text").to_owned()
 }
 
-/// Leaves what an unmounted disk leaves, or mounts it again.
+/// Simulates an unmounted disk by leaving an empty directory, or mounts the disk again if `is_away`
+/// is false.
 fn unmount(target: &TestTarget, is_away: bool) {
     if is_away {
         fs::rename(target.folder(), target.beside("away")).expect("it can be moved");
@@ -31,7 +33,8 @@ fn unmount(target: &TestTarget, is_away: bool) {
     }
 }
 
-/// Restarts a leader while the target is away, and then deletes the only copy.
+/// Restarts a leader while the target is unavailable, and then deletes the only backup. Checks that
+/// the archive continues on the same timeline, and that the backup is replaced.
 fn rehearse(target: &TestTarget, config: &str, set_away: &dyn Fn(bool), delete: &dyn Fn(&str)) {
     let mut server = archiving(config);
     await_archived(&server);
@@ -161,7 +164,8 @@ fn a_probe_fails_while_the_only_copy_is_gone() {
 fn nothing_is_removed_while_the_copies_cannot_be_seen() {
     let target = TestTarget::new();
     let more = json!({ "timestamp": true, "keep": 2 });
-    // The target returns right after it has denied having the copy that the file `returns` names.
+    // The target becomes available again just after `fetch` has reported a certain backup as
+    // missing. The file `returns` contains the name of that backup.
     let mut commands = commands(&target);
     let returns = r#"[ "$f" != "$(cat ../returns 2>/dev/null)" ] || rm -f ../hides"#;
     commands["fetch"] = json!(format!("{} && {{ {returns}; }}", text(&commands["fetch"])));

@@ -1,4 +1,4 @@
-//! A running node follows the file of `-auto-backup`.
+//! Tests that a running node applies changes to its `-auto-backup` configuration file.
 
 use std::fs;
 

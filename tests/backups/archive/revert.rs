@@ -1,4 +1,5 @@
-//! `revert` takes back one entry while other clients write.
+//! Tests the client's `revert` command, which undoes an entry or a range of entries and keeps all
+//! later writes, on a node that has an archive.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,7 +15,7 @@ use crate::support::server::Server;
 const WRITERS: usize = 4;
 const ROWS_MAX: usize = 2000;
 
-/// Returns the entry that deletes the customers.
+/// Creates two customers and deletes them. Returns the entry of the deletion.
 fn mistake(server: &Server) -> String {
     server.execute(&[
         "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
@@ -73,7 +74,7 @@ fn a_dry_run_and_a_refusal_change_nothing() {
     let entry = await_archived(&server).to_string();
     let copy = target.beside("copy.db");
     std::fs::write(&copy, server.get("/db/backup").body).unwrap();
-    // A restore that changes no row is not in the way.
+    // A restore that changes no row does not block a revert, so add a row for it to remove.
     server.execute(&["INSERT INTO customers(name) VALUES ('bo')"]);
     assert_eq!(
         client(&target, &["-H", &server.http().to_string(), "restore", copy.to_str().unwrap()]).0,
@@ -182,7 +183,8 @@ fn the_node_and_the_archive_give_the_same_report() {
         let ran = quorlite(&server, &[&["revert"], &words[..]].concat()).run();
         assert_eq!(ran.status, Some(status), "{ran:?}");
         let archived = revert(&target, &server, &[&words[..], &[&from]].concat());
-        // An offered command repeats the options that name the cluster and the archive.
+        // A suggested command repeats the options that specify the cluster and the archive, so the
+        // two reports differ in those options.
         let own = format!("-H {} -p {}", server.http().ip(), server.http().port());
         let its = format!("--from {} -H {}", file.display(), server.http());
         assert_eq!(

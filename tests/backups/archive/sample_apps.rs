@@ -1,14 +1,16 @@
-//! Schemas like those of real applications, each with mistakes and everyday writes.
+//! Test data for `mistakes`: schemas like those of real applications, each with typical mistakes
+//! and everyday writes.
 //!
-//! In the SQL, `?` is a number from 1 to 12, and `#` is one that never repeats. `n` has the numbers
-//! up to 30. A column `stamp` is a time, and `audit` is a log.
+//! In the SQL, `?` stands for a number from 1 to 12, and `#` for a unique number. `FROM n` selects
+//! the numbers 1 to 30. A column `stamp` holds the time of the row's last change, and the table
+//! `audit` is an audit log.
 
 pub(super) struct SampleApp {
     pub(super) name: &'static str,
     pub(super) schema: &'static str,
     pub(super) mistakes: &'static [&'static str],
     pub(super) writes: &'static [&'static str],
-    /// It fills a new column from the rows, and adds the triggers that keep it.
+    /// Usually fills a new column from the existing rows, and adds the triggers that maintain it.
     pub(super) migration: &'static str,
 }
 
@@ -63,7 +65,7 @@ const MUSIC: SampleApp = SampleApp {
       BEGIN UPDATE invoice SET lines = lines - 1 WHERE id = old.invoice; END",
 };
 
-/// Keys of text and of two columns, and a stock that the application counts.
+/// Text keys and two-column keys, and a stock count that the application maintains.
 const TRADE: SampleApp = SampleApp {
     name: "trade",
     schema: "
@@ -103,7 +105,7 @@ const TRADE: SampleApp = SampleApp {
       BEGIN UPDATE product SET sold = sold + new.n WHERE id = new.product; END",
 };
 
-/// Each table has a trigger for its time of change.
+/// Each table has triggers that record the time of a row's last change.
 const FILMS: SampleApp = SampleApp {
     name: "films",
     schema: "
@@ -146,7 +148,7 @@ const FILMS: SampleApp = SampleApp {
     UPDATE member SET rentals = (SELECT count(*) FROM rental WHERE member = member.id)",
 };
 
-/// Triggers keep a balance, a counter, a total that they compute anew, and a log.
+/// Triggers maintain a balance, a counter, a maximum that they recompute, and an audit log.
 const BANK: SampleApp = SampleApp {
     name: "bank",
     schema: "

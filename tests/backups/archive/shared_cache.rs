@@ -1,4 +1,5 @@
-//! Commands that share the client's cache of rebuilt states do not disturb each other.
+//! Tests that concurrent client commands do not disturb each other when they share the client's
+//! cache of database states that were rebuilt from the archive.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

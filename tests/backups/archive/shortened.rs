@@ -1,4 +1,5 @@
-//! A single node that has lost the end of its log takes it from the archive, or says the way out.
+//! Tests a single node that has lost the end of its Raft log, or its database, in a power cut. The
+//! node must recover the lost data from the archive, or refuse to start and explain how to recover.
 
 use std::fs;
 
@@ -14,7 +15,7 @@ use crate::support::server::{Server, run};
 
 const FIRST_LOST: &str = "row 5.";
 
-/// What the power cut has left of `raft/watermark`.
+/// The state of `raft/watermark` after the power cut. That file records how far the log was synced.
 #[derive(Clone, Copy, Debug)]
 enum Watermark {
     Current,
@@ -28,7 +29,8 @@ fn insert_rows(server: &Server) {
     }
 }
 
-/// Archives some rows, kills the node and erases half of them. Returns what it held.
+/// Archives ten rows, kills the node, and overwrites its log with `byte` from the sixth row on.
+/// Returns the database's contents from before the loss.
 fn lose_rows(server: &mut Server, byte: u8, watermark: Watermark) -> Vec<String> {
     let path = server.directory().join("raft/watermark");
     let old = fs::read(&path).unwrap();
@@ -73,7 +75,8 @@ fn follow(advice: &str, server: &mut Server, target: &TestTarget) {
 fn a_lost_database_comes_from_the_archive_and_later_writes_from_the_log() {
     let target = TestTarget::new();
     let mut server = archiving(&target.config(&fields()));
-    // Without its first page the file does not open. Without a later one it cannot be proved.
+    // With a damaged first page, the file does not open. With a damaged later page, it fails
+    // verification.
     for from in [0, 4096] {
         insert_rows(&server);
         assert_eq!(server.post_bytes("/snapshot", b"").status(), 200);
@@ -127,7 +130,8 @@ fn a_large_change_comes_back_with_its_body() {
     let config = target.config(&fields());
     let mut server = archiving(&config);
     server.post_bytes("/snapshot", b"");
-    // A large change causes a checkpoint, which the power cut must precede.
+    // A large change causes a checkpoint. To simulate a power cut before that checkpoint, copy the
+    // data directory first.
     let image = target.beside("image");
     super::diverged_timelines::copy_folder(server.directory(), &image);
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(6000000))"]);

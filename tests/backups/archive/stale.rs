@@ -1,4 +1,6 @@
-//! The lists at a target are hints: the files there decide what a restore gives.
+//! Tests targets whose metadata (the catalogue of backups, the list of timelines and the archive's
+//! index) is outdated or missing. The metadata is only a hint: the backups and log files at the
+//! target determine what a restore returns.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +18,7 @@ use crate::support::{Random, eventually};
 
 const LATEST: [&str; 2] = ["--at", "latest"];
 
-/// The catalogue, the timelines and the index, with their contents.
+/// The paths and contents of the catalogue, the list of timelines and the index.
 fn lists(target: &TestTarget) -> BTreeMap<PathBuf, Vec<u8>> {
     let log = fs::read_dir(target.folder().join("b.gz.log")).unwrap().flatten().map(|it| it.path());
     let log = log.filter(|path| {
@@ -26,7 +28,8 @@ fn lists(target: &TestTarget) -> BTreeMap<PathBuf, Vec<u8>> {
     all.filter_map(|path| Some((path.clone(), fs::read(path).ok()?))).collect()
 }
 
-/// The rounds draw an earlier version of each list, and lose some files of the log.
+/// Each round puts back a random earlier version of each metadata file, and may hide some log
+/// files.
 #[test]
 fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
     let (target, mut random, mut versions) = (TestTarget::new(), Random(40), Vec::new());
@@ -49,7 +52,7 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
             let old = versions[random.place(versions.len())].get(path);
             old.inspect(|old| fs::write(path, old).unwrap());
         }
-        // Nothing can show that the very last file is lost.
+        // Keep the very last file, because its loss cannot be detected.
         let first = random.place(files.len() - 1);
         let lost = &files[first..(first + round % 2 * (round % 7)).min(files.len() - 1)];
         lost.iter().for_each(|file| fs::rename(file, file.with_extension("gone")).unwrap());
@@ -69,7 +72,7 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
     }
     println!("{outcomes:?}");
     assert_eq!(outcomes.len(), 2);
-    // The next leader goes on behind all that is there.
+    // The next leader continues after the last file at the target.
     server.start();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&server);
@@ -112,11 +115,12 @@ fn an_archive_that_a_rule_has_emptied_begins_anew() {
     });
 }
 
-/// A rule that empties the target leaves this too, if the leader is just storing its index.
+/// A bucket's lifecycle rule that empties the target also leaves an index without log files, if the
+/// leader is storing its index at that time.
 #[test]
 fn a_lost_log_costs_the_latest_state_only_if_it_went_beyond_the_newest_backup() {
     let (target, mut fields) = (TestTarget::new(), fields());
-    // A proof that is still running would raise an alarm.
+    // A verification that is still running when the files are removed would raise an alarm.
     fields["prove"] = json!(false);
     let server = archiving(&target.config(&fields));
     let write = || {

@@ -1,4 +1,5 @@
-//! Stops, crashes and loads while the archive is behind.
+//! Tests shutdowns, crashes and loads that happen while a backup or some log entries have not
+//! reached the target yet.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -14,7 +15,7 @@ use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, st
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// A configuration whose copies wait until the file `waits` is removed.
+/// Writes a configuration whose backup uploads block until the file `waits` is removed.
 fn held_back(target: &TestTarget) -> String {
     let mut more = fields();
     more["log"] = json!("1000h");
@@ -101,7 +102,8 @@ fn the_log_before_a_load_waits_on_disk_for_the_target() {
     for _ in 0..24 {
         server.execute(&["REPLACE INTO t VALUES(0, randomblob(800000))"]);
     }
-    // These changes are too large for an entry, so they have a detached body.
+    // These changes are too large for an entry, so they are stored outside the log, as a detached
+    // body.
     server.execute(&["REPLACE INTO t VALUES(0, randomblob(9000000))"]);
     server.execute(&["UPDATE t SET v = hex(substr(v, -9))"]);
     let (entry, state) = (applied(&server), contents(&server));
@@ -178,14 +180,15 @@ fn the_latest_state_waits_for_the_copy_after_a_load() {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     fs::write(target.beside("waits"), "").unwrap();
     server.post_bytes("/db/load", &file);
-    // Without the cluster, nothing says that a copy will come.
+    // Without access to the cluster, the client cannot know that a backup is coming, so it refuses.
     eventually("the archive has the load", WAIT_MAX, || {
         restored(&target, &["--at", "latest"]).err()?.1.contains("no backup yet").then_some(())
     });
     let (host, state) = (server.http().to_string(), contents(&server));
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| restored(&target, &["-H", &host, "--at", "latest"]));
-        // A client that does not wait would end in about the time that these take.
+        // These queries serve as a delay: a client that did not wait would finish in about this
+        // time.
         for _ in 0..3 {
             assert_eq!(super::client(&target, &["query", "--at", "latest", "SELECT 1"]).0, 7);
         }

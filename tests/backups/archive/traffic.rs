@@ -14,10 +14,11 @@ use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::eventually;
 use crate::support::server::Server;
 
-/// The uploads from one merge to the next.
+/// The number of uploads from one merge of log files to the next.
 const CYCLE: usize = 65;
 
-/// How the name of a log file begins. The random name of an index may begin with a zero too.
+/// The prefix of a log file's name. It is this long because the random name of an index may also
+/// begin with a zero.
 const LOG_FILE: &str = "b.log/0000000000";
 
 #[derive(Default)]
@@ -119,7 +120,7 @@ fn pieces_go_in_one_batch_and_the_connection_stays_open() {
     assert_eq!(cost.requests(&[LOG_FILE]), CYCLE, "{:#?}", cost.request_lines());
     assert_eq!(cost.requests(&["POST ", "delete"]), 1);
     assert_eq!(cost.requests(&["PUT ", ".index"]), 2);
-    // A young leader also checks its index by the clock, with up to three requests.
+    // A new leader also checks its index on a timer, with up to three requests for each check.
     let checks = cost.requests(&["HEAD ", ".index"]) - 2;
     let requests = cost.requests(&[]) - 3 * checks;
     assert!(requests * 8640 / CYCLE < 12_000, "{requests}");
@@ -140,7 +141,7 @@ fn expired_files_are_removed_without_fetching_each() {
     *node.traffic.lock().unwrap() = Traffic::default();
     let entry = await_archived(&node.server);
     node.server.restart();
-    // The backup before the newest stays with its log.
+    // Retention keeps the second newest backup and its log files, so two new backups are needed.
     await_copy(&node.server, entry);
     node.server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&node.server);
@@ -162,7 +163,7 @@ fn an_old_append_only_target_is_not_listed_whole() {
     let index = node.names(".index.").pop().unwrap();
     let (stem, number) = index.rsplit_once('.').unwrap();
     let version = |number: usize| node.bucket.file(&format!("{stem}.{number:010}"));
-    // Only the highest version is an index, and the numbers have gaps.
+    // Only the highest version is a valid index, and the version numbers have gaps.
     fs::hard_link(node.bucket.file(&index), version(AGE)).unwrap();
     for number in (number.parse::<usize>().unwrap() + 1..AGE).filter(|it| it % 500 < 400) {
         fs::write(version(number), "").unwrap();
@@ -173,7 +174,8 @@ fn an_old_append_only_target_is_not_listed_whole() {
     assert!(listed(&cost) <= 2 * cost.requests(&["list-type"]), "{}", listed(&cost));
     assert!(cost.down.len() < 500 * cost.requests(&[]), "{}", cost.down.len());
 
-    // With an old index, a reader must find the end among the pieces that stay.
+    // With an outdated index, a reader must find the end of the archive among the small log files,
+    // which an append-only target keeps after a merge.
     let expected = Ok(contents(&node.server));
     node.server.kill9();
     fs::hard_link(version(AGE), version(2 * AGE)).unwrap();

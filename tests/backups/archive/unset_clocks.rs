@@ -1,6 +1,8 @@
-//! A box without a clock battery: a time gives the state that truly held then, or is refused.
+//! Tests a host without a battery-backed clock, which may boot with a wrong time. A query at a
+//! given time must return the state that was really current then, or be refused.
 //!
-//! The true time advances between boots. A change of the clock under a running node is a step.
+//! In these tests, real time passes only between boots. A change of the clock while the node is
+//! running is a clock step.
 
 use std::fs;
 
@@ -15,7 +17,7 @@ use crate::support::server::{Options, Server};
 
 const DAY: i32 = 24 * 60;
 
-/// Times are in minutes from the start of the test.
+/// A node whose clock the test sets. Times are in minutes relative to the start of the test.
 struct ClocklessBox {
     server: Server,
     target: TestTarget,
@@ -25,7 +27,7 @@ struct ClocklessBox {
 }
 
 impl ClocklessBox {
-    /// Writes `a` at -900 and `b` at -800, under a clock that is right.
+    /// Writes `a` at minute -900 and `b` at minute -800, with a correct clock.
     fn new() -> Self {
         let (target, faults) = (TestTarget::new(), Faults::prepare());
         let config = target.config(&fields());
@@ -57,8 +59,9 @@ impl ClocklessBox {
         self
     }
 
-    /// Each case has a time, its rows or the words of its refusal, and the writes since then. The
-    /// local past, the archive, and the archive without its index must agree.
+    /// Checks each case against the node's undo log, the archive, and the archive without its
+    /// index. A case consists of a time, the rows at that time or part of the refusal message, and
+    /// the writes since that time.
     fn expect(&mut self, cases: &[(i64, Result<&str, &str>, &str)]) {
         self.boot(0).write("z");
         let host = self.server.http().to_string();
@@ -108,7 +111,8 @@ impl ClocklessBox {
 
 #[test]
 fn a_write_under_an_old_clock_leaves_earlier_times_exact() {
-    // In 1970 or so, at the date of the image, and at a time that was saved some hours ago.
+    // The clock starts at about 1970, at the date of the disk image, or at a time that was saved
+    // some hours ago.
     for clock in [-55 * 365 * DAY, -60 * DAY, -1000] {
         ClocklessBox::new().boot(clock).write("c").set(-500).write("d").expect(&[
             (-850, Ok("a"), "bcdz"),

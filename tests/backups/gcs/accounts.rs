@@ -1,4 +1,5 @@
-//! Configurations, keys, tokens and permissions.
+//! Tests how the Google Cloud Storage backend handles configurations, service account keys, access
+//! tokens and permissions.
 
 use quorlite::backup::{Found, open_target};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! A model of Google's token service and JSON API. A request that breaks the protocol panics.
+//! An in-memory model of Google's OAuth token service and the Cloud Storage JSON API, which `mock`
+//! serves over HTTP. The model panics if a request violates the protocol.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,11 @@ use serde_json::{Value, json};
 pub(super) const KEY: &str = include_str!("not-a-secret.pem");
 pub(super) const EMAIL: &str = "backups@example.invalid";
 
-/// All chunks of an upload but the last are multiples of this.
+/// The size of every chunk of a resumable upload, except the last, must be a multiple of this.
 const QUANTUM: usize = 256 << 10;
 
-/// Pages are short, so that most listings have several.
+/// The number of objects on a page of a listing. It is small, so that most listings have several
+/// pages.
 const PAGE_OBJECTS: usize = 3;
 
 type Pairs = BTreeMap<String, String>;
@@ -25,7 +27,8 @@ pub(crate) struct Request {
     pub(crate) url: String,
     pub(crate) headers: Pairs,
     pub(crate) body: Vec<u8>,
-    /// The connection breaks, and the service keeps only the start of the chunk.
+    /// Whether to simulate a broken connection, after which the service keeps only the start of the
+    /// chunk.
     pub(super) is_cut: bool,
 }
 
@@ -137,7 +140,7 @@ impl Google {
         jiff::Timestamp::from_millisecond(now + self.seconds_ahead * 1000).expect("a time")
     }
 
-    /// The token of a page is its first key.
+    /// Returns one page of a listing. The token of a page is its first key.
     fn list(&self, query: &Pairs) -> Reply {
         assert_eq!(query["delimiter"], "/", "one folder is listed");
         let is_in =
@@ -181,6 +184,7 @@ impl Google {
         Reply::json(&json!({"access_token": self.tokens.last(), "expires_in": seconds}))
     }
 
+    /// Returns the error response if the request's `ifGenerationMatch` condition does not hold.
     fn refusal(&self, key: &str, query: &Pairs) -> Option<Reply> {
         let generation = self.objects.get(key).map_or("0", |it| text(&it.resource["generation"]));
         (query.get("ifGenerationMatch")? != generation)

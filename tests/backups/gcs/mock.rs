@@ -1,4 +1,5 @@
-//! Serves the model of Google on the loopback interface, and injects faults.
+//! A mock of Google Cloud Storage: serves the model in `google` on the loopback interface, and
+//! injects faults into chosen requests.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -18,13 +19,13 @@ pub(crate) struct Mock {
 }
 
 pub(super) enum Fault {
-    /// Sends this and ignores the request.
+    /// Sends this response and ignores the request.
     Answer(Reply),
     /// Keeps the start of a chunk, and closes the connection.
     CutRequest,
-    /// Keeps the start of a chunk, and says so.
+    /// Keeps only the start of a chunk, and reports that in the response.
     TakeLess,
-    /// Carries the request out, and closes the connection.
+    /// Executes the request, and closes the connection without a response.
     LoseAnswer,
     CutAnswer,
     CorruptRequest,
@@ -35,7 +36,7 @@ pub(super) enum Fault {
 struct Shared {
     google: Mutex<Google>,
     faults: Mutex<Vec<(&'static str, Fault)>>,
-    /// The status with which every `GET` is answered.
+    /// If set, the status with which every `GET` is answered.
     refusal: Mutex<Option<u16>>,
     /// The heads of all requests.
     seen: Mutex<Vec<String>>,

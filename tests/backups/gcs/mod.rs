@@ -1,4 +1,5 @@
-//! Type `gcs`, against a mock. Every configuration has the mock as `endpoint` and as `token_uri`.
+//! Tests the Google Cloud Storage backend (type `gcs`) against a local mock. Every configuration
+//! points both `endpoint` and `token_uri` at the mock, so no test contacts Google.
 
 mod accounts;
 pub(super) mod google;
@@ -17,7 +18,7 @@ fn target(mock: &Mock) -> Box<dyn Target> {
     open_target("gcs", mock.sub("db"), &context()).expect("the configuration is good")
 }
 
-/// Stores a copy on the condition that nobody else does so meanwhile.
+/// Uploads a backup, on the condition that no other client stores one under that name meanwhile.
 fn put(mock: &Mock, mut bytes: &[u8]) -> Result<(), String> {
     target(mock).put_if(&copy("db", None), &mut bytes, &mut || Ok(()))
 }
@@ -32,6 +33,7 @@ fn read(mock: &Mock) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
+/// Asserts that `result` is an error that contains `words` and reveals no secret.
 #[track_caller]
 fn assert_fails<T>(result: Result<T, String>, words: &str) {
     let error = result.map(drop).expect_err(words);

@@ -1,4 +1,5 @@
-//! One server backs up to a bucket, and a new server restores from it.
+//! End-to-end tests with the mock of Google Cloud Storage: one server backs up to a bucket, and a
+//! new server restores from it.
 
 use std::io::Write as _;
 
@@ -18,7 +19,7 @@ fn restored(sub: &Value) -> Server {
     Options::default().flags(&[&flag, &path]).start()
 }
 
-/// The contents of the copies whose names have a timestamp.
+/// The contents of the backups whose names have a timestamp.
 fn stamped(mock: &Mock) -> Vec<Vec<u8>> {
     let google = mock.google();
     let copies = google.objects.iter().filter(|(name, _)| name.ends_with("_db.gz"));

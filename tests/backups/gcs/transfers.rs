@@ -1,4 +1,5 @@
-//! Uploads and downloads over connections that break, lose answers and corrupt bytes.
+//! Tests uploads to and downloads from Google Cloud Storage over connections that break, lose
+//! responses and corrupt bytes.
 
 use std::io::Read as _;
 
@@ -11,10 +12,11 @@ use crate::backups::s3::{copy, noise};
 
 const CHUNK: usize = 8 << 20;
 
-/// The sizes of an upload in one request, and of one in two chunks.
+/// A size that is uploaded in one request, and a size that is uploaded in two chunks.
 const SIZES: [usize; 2] = [10_000, CHUNK + 10_000];
 
-/// The period is a prime, so that bytes at a wrong offset differ.
+/// Returns `size` bytes of a repeating pattern. Its period is a prime, so that bytes at a wrong
+/// offset differ.
 fn content(size: usize) -> Vec<u8> {
     noise(10_007).repeat(size / 10_007 + 1)[..size].to_vec()
 }

@@ -1,4 +1,5 @@
-//! A sync succeeds only if a restore does, also after the bucket has moved or lost a file.
+//! Tests that `backups sync` succeeds only if a restore would, even after the bucket has lost a
+//! file or moved it to cold storage (a storage class that cannot be read directly).
 
 use super::model::ModelBucket;
 use super::{filled, restore};
@@ -10,7 +11,8 @@ use crate::support::server::Server;
 const BACKUPS: &str = "_quorlite.db.gz";
 const LOG_FILES: &str = ".log/0000";
 
-/// Gives a class to all objects whose keys contain `part`.
+/// Moves all objects whose keys contain `part` to the storage class `class`. If `is_cold` is set,
+/// they can no longer be read.
 fn transition(bucket: &ModelBucket, part: &str, class: &'static str, is_cold: bool) {
     let mut service = bucket.service();
     let keys: Vec<_> = service.objects.keys().filter(|key| key.contains(part)).cloned().collect();

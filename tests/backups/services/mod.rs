@@ -1,4 +1,5 @@
-//! Both programs at buckets with another time, with refusals, with limits and with rules.
+//! Tests the server and the client against a model of S3-compatible services with their quirks: a
+//! skewed clock, denied requests, missing features, rate limits and lifecycle rules.
 
 #[cfg(test)]
 mod cold_storage;
@@ -15,13 +16,15 @@ use crate::support::programs::client_program;
 use crate::support::server::Server;
 use crate::support::{database, eventually};
 
+/// Starts a node that backs up to `url`, and writes two rows.
 fn filled(url: &str) -> Server {
     let node = node_with(url, "").start();
     write_two_rows(&node);
     node
 }
 
-/// Restores into a file, lets plain SQLite count the rows, and returns what the client has said.
+/// Restores into a file, asserts with plain SQLite that it has `rows` rows, and returns the
+/// client's output.
 #[track_caller]
 fn restore(node: &Server, from: &str, rows: usize) -> String {
     let folder = tempfile::tempdir().expect("a folder can be made");
@@ -162,7 +165,8 @@ fn gzip_and_sqlite_alone_give_recent_rows() {
     {
         let before = status(&node)["last_name"].take();
         node.execute(&[sql]);
-        // A running leader would correct the time of its backup after a jump of the clock.
+        // Restart first, because a running leader would correct the time of its backup after a
+        // clock jump.
         node.restart();
         faults.begin("one", Fault::Clock(hours * 3600));
         let newest = || Some(status(&node)["last_name"].as_str()?.to_owned());

@@ -1,4 +1,5 @@
-//! A model of S3 with what sets some services apart. Of a signature it checks only the time.
+//! An in-memory model of S3, served on the loopback interface, that can imitate the quirks of
+//! particular S3-compatible services. It checks only the timestamp of a request's signature.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -23,13 +24,13 @@ pub(super) struct ModelBucket {
 #[derive(Default)]
 pub(super) struct Service {
     pub(super) seconds_ahead: i64,
-    /// Like Backblaze B2, it refuses conditional writes and keeps versions.
+    /// Whether to refuse conditional writes and keep old versions, as Backblaze B2 does.
     pub(super) is_b2: bool,
-    /// Requests whose head has one of these get a 403.
+    /// A request whose head contains one of these strings gets a 403.
     pub(super) denied: Vec<&'static str>,
     pub(super) expiry_days: Option<i64>,
     pub(super) expires_versions: bool,
-    /// Requests before this get a 503 with `Retry-After`.
+    /// Until this time, requests get a 503 with `Retry-After`.
     pub(super) busy_until: Option<Instant>,
     pub(super) objects: BTreeMap<String, Vec<u8>>,
     /// The storage class of an object, and whether the service refuses to read it.
@@ -140,7 +141,8 @@ impl Service {
         }
     }
 
-    /// Like Cloudflare R2, it takes only equal parts, and a last one that is no larger.
+    /// Completes a multipart upload. As Cloudflare R2 does, it requires all parts to have the same
+    /// size, except that the last may be smaller.
     fn join(&mut self, key: &str) -> Reply {
         let parts = std::mem::take(&mut self.parts);
         let whole = parts.concat();

@@ -1,4 +1,5 @@
-//! Truncated or invalid server responses leave the old backup unchanged.
+//! Tests that a truncated or invalid server response fails `backup` and leaves the old backup
+//! unchanged.
 
 use std::fs;
 use std::path::Path;
@@ -28,6 +29,7 @@ struct BadResponse {
     says: &'static str,
 }
 
+/// Builds a 200 response whose `Content-Length` is `announced`, whatever the size of `body`.
 fn sized(body: &[u8], announced: usize, more: &[(&str, &str)]) -> Vec<u8> {
     let announced = announced.to_string();
     let headers = [&[("Content-Length", announced.as_str())], more].concat();
@@ -55,7 +57,8 @@ fn good(folder: &Path) -> Vec<u8> {
     database::create(&folder.join("good"), &format!("CREATE TABLE t(a); {rows}"))
 }
 
-/// Runs a backup against a server that sends this response. Returns the number of requests.
+/// Runs `backup` against a fake server that sends the response. Asserts that it fails as expected
+/// and leaves the old backup and its sidecar unchanged. Returns the number of requests made.
 fn tell(bad: &BadResponse) -> usize {
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
     let (path, described) = (folder.path().join("app.db"), folder.path().join("app.db.json"));
@@ -75,6 +78,8 @@ fn tell(bad: &BadResponse) -> usize {
     fake.heads().len()
 }
 
+/// Runs `assert_fails` for each case of (name, options, response, error message). Only a transfer
+/// that ends early (exit status 3) is retried.
 fn tell_all(
     status: i32,
     bad_responses: Vec<(&'static str, &'static [&'static str], Vec<u8>, &'static str)>,

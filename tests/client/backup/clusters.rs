@@ -1,4 +1,4 @@
-//! A new backup never destroys a backup of another cluster or an unrelated database.
+//! Tests that a new backup never overwrites a backup of another cluster or an unrelated database.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -240,8 +240,8 @@ fn a_kill_or_failure_at_each_step_never_loses_the_old_copy() {
             if status == Some(8) && is_old(&path) {
                 assert_eq!(names(&folder), ["app.db", "app.db.json"], "{inject}: {said}");
             }
-            // If writing the sidecar failed, the backup's origin is unknown. A kill does not lose
-            // it.
+            // If writing the sidecar failed, the new backup's origin is unknown, so that backup is
+            // kept too. After a kill, its origin is still known.
             let is_undescribed = status == Some(8) && sidecar(&path).is_none();
             backup(&server, &path, &[]).expect();
             backup(&server, &path, &[]).expect();

@@ -1,4 +1,5 @@
-//! Kills and I/O errors at every step leave either the complete old backup or the new one.
+//! Tests that a kill or an I/O error at any step of `backup` leaves either the complete old backup
+//! or the complete new one.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -117,7 +118,8 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
         assert_eq!(spawn(&fixture.folder, &arguments).wait().unwrap().code(), Some(0));
         let whole = began.elapsed();
         let mut interrupted = 0;
-        // If the machine's speed has changed since, more signals come at earlier and later moments.
+        // The machine's speed may have changed since the timed run, so add earlier and later delays
+        // in case too few runs are interrupted.
         let more = (1..=40).map(|step| whole * step * step / 400);
         for (moment, delay) in (0..15).map(|step| whole * step / 15).chain(more).enumerate() {
             if moment >= 15 && interrupted > 3 {
@@ -156,6 +158,7 @@ fn traced(fixture: &CrashFixture, inject: &str) -> (Option<i32>, String) {
     (child.wait().expect("it can be waited for").code(), said)
 }
 
+/// Returns whether `strace` can trace on this host. If not, reports the test as skipped.
 pub(crate) fn has_strace() -> bool {
     let mut probe = Command::new("strace");
     probe.args(["-f", "-D", "true"]).stdin(Stdio::null()).stderr(Stdio::null());
@@ -173,8 +176,8 @@ fn a_kill_at_each_step_of_publishing_leaves_the_old_backup_or_the_new_one() {
     }
     let fixture = CrashFixture::new(100);
     let mut outcomes = Vec::new();
-    // A run syncs the backup and the sidecar once each and the folder three times. It removes a
-    // scratch folder and the old sidecar, and renames three times.
+    // A run syncs the backup and the sidecar once each and the directory three times. It removes a
+    // temporary directory and the old sidecar, and renames three times.
     for (call, times) in
         [("fsync", 5), ("unlink", 2), ("rename", 3), ("ftruncate", 1), ("flock", 2)]
     {
@@ -237,7 +240,7 @@ fn a_folder_that_cannot_be_synced_has_its_backups_all_the_same() {
         return;
     }
     let fixture = CrashFixture::new(100);
-    // The first two syncs are for files, the rest for the folder.
+    // The first two syncs are for files, the rest for the directory.
     let (status, said) = traced(&fixture, "fsync:error=EINVAL:when=3+");
     assert_eq!(status, Some(0), "{said}");
     assert_eq!(said.matches("cannot sync folders").count(), 1, "{said}");
@@ -250,7 +253,8 @@ fn a_signal_while_it_is_published_says_so() {
         return;
     }
     let fixture = CrashFixture::new(100);
-    // A SIGINT of strace comes from the kernel, as that of Ctrl-C does. So the client dies of it.
+    // A SIGINT injected by strace comes from the kernel, like that of Ctrl-C, so the client
+    // terminates by the signal and has no exit status.
     for (signal, done, interrupted) in [("TERM", Some(0), Some(9)), ("INT", None, None)] {
         fixture.reset();
         // The second rename gives the backup its final name.

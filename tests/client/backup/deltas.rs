@@ -1,4 +1,5 @@
-//! `backup --delta` and `restore --delta`: few bytes, exact results, and whole transfers instead.
+//! Tests of `backup --delta` and `restore --delta`, which transfer only the pages that differ: the
+//! transfer is small, the result is exact, and both fall back to a full transfer.
 
 use std::fs;
 use std::io::Read as _;
@@ -15,7 +16,7 @@ const CHANGE: &str = "UPDATE big SET b = randomblob(1000) WHERE id % 400 = 0";
 const BACKUP: [&str; 4] = ["backup", "--delta", "--json", "a.db"];
 const RESTORE: [&str; 4] = ["restore", "--delta", "--json", "a.db"];
 
-/// Bytes that a delta of `CHANGE` stays under. The database has a megabyte.
+/// Upper bound in bytes for the delta of `CHANGE`. The database is about 1 MB.
 const FEW: u64 = 20_000;
 
 fn filled() -> Server {
@@ -24,7 +25,7 @@ fn filled() -> Server {
     server
 }
 
-/// Returns a leader and a follower. The follower has no vote, so the leader stays.
+/// Returns a leader and a follower. The follower is a non-voter, so the leader cannot change.
 pub(super) fn pair() -> [Server; 2] {
     let leader = filled();
     let to = leader.raft().to_string();

@@ -1,4 +1,5 @@
-//! Encrypted backups: keys, the stock `age` as the judge, every reader, and bad input.
+//! Tests of encrypted backups: key generation, compatibility with the stock `age` program, every
+//! command that reads a backup, and bad input.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -19,7 +20,8 @@ use crate::support::skipping::skip;
 
 const SECRET: &str = "swordfish-in-clear";
 
-/// A server with a secret, the key `key`, and the folders `out` and `tmp`.
+/// A server whose table `vault` holds `SECRET`. Its temporary directory contains the key file `key`
+/// and the directories `out` and `tmp`.
 struct EncryptionFixture {
     server: Server,
     public: String,
@@ -37,7 +39,7 @@ impl EncryptionFixture {
         EncryptionFixture { server, public }
     }
 
-    /// `KEY` in `line` stands for the public key.
+    /// Builds a client call from `line`, in which `KEY` stands for the public key.
     fn call(&self, line: &str) -> Call {
         let line = line.replace("KEY", &self.public);
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -74,6 +76,7 @@ impl EncryptionFixture {
     }
 }
 
+/// Writes a new key to the file `name` and returns its public key.
 fn keygen(home: &Path, name: &str) -> String {
     quorlite_alone(home, &["keygen", "-o", name]).run().expect().trim_end().to_owned()
 }
@@ -281,6 +284,6 @@ fn a_broken_transfer_is_repeated_or_never_opens() {
     fixture.shell(&format!("{backup} out/a; {backup} - > cut; [ $? = 3 ]"));
     assert_described(&fixture.at("out/a"), "the second attempt");
     fixture.run("restore --identity key out/a").expect();
-    // It is cut short or empty, depending on how far the encryption had come.
+    // The file is truncated or empty, depending on how far the encryption got.
     fixture.run("restore --identity key cut").fails(7, "");
 }

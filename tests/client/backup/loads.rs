@@ -1,4 +1,4 @@
-//! Large databases, busy servers, and followers.
+//! Tests of `backup` with large databases, busy servers and followers.
 
 use std::fs;
 use std::sync::Arc;

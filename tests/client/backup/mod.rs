@@ -1,4 +1,4 @@
-//! Tests of the client: backup and dump.
+//! Tests of the client's `backup` and `dump` commands, and the helpers that they share.
 
 mod bad_responses;
 mod clusters;
@@ -38,7 +38,7 @@ fn fill(server: &Server, rows: u32) {
     ]);
 }
 
-/// Lists a folder in sorted order, including hidden files.
+/// Lists the file names in a directory in sorted order, including hidden files.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("the folder is there");
     let mut names: Vec<String> = entries
@@ -48,6 +48,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
+/// Creates the directory `name` in the server's temporary directory.
 fn folder(server: &Server, name: &str) -> std::path::PathBuf {
     let folder = server.scratch().join(name);
     fs::create_dir(&folder).expect("a folder can be made");
@@ -58,6 +59,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("temporary folders have names of text")
 }
 
+/// Reads a backup's sidecar (`FILE.json`, which describes the backup), if it has one.
 fn sidecar(backup: &Path) -> Option<Value> {
     let text = fs::read_to_string(format!("{}.json", text(backup))).ok()?;
     Some(serde_json::from_str(&text).expect("a sidecar is JSON"))

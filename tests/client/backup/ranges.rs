@@ -1,4 +1,5 @@
-//! A resumed download continues the same state or is refused, also through a follower.
+//! Tests that a resumed download of a backup either continues the same database state or is
+//! refused, also through a follower.
 
 use super::deltas::pair;
 

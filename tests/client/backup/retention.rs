@@ -1,4 +1,4 @@
-//! Tests `--keep` and `--if-changed`.
+//! Tests of `backup --keep`, which deletes old backups, and of `backup --if-changed`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,7 +19,8 @@ fn backup(server: &Server, folder: &Path, options: &[&str]) -> RunOutput {
     quorlite(server, &[&["backup", "-o", text(&pattern), "--json"][..], options].concat()).run()
 }
 
-/// Takes a backup, then changes its name and time to `year`. The sidecar moves with it.
+/// Takes a backup, then backdates its name and modification time to `year`. The sidecar
+/// (`FILE.json`, which describes the backup) is renamed with it.
 fn aged(server: &Server, folder: &Path, year: u64, options: &[&str]) -> PathBuf {
     let printed = backup(server, folder, options).expect();
     let printed: Value = serde_json::from_str(&printed).expect("it is JSON");

@@ -158,7 +158,7 @@ fn what_another_user_planted_is_neither_followed_nor_taken_over() {
         assert_eq!((found.uid(), found.mode() & 0o777), (0, 0o600), "{name}");
     }
     assert_eq!(fs::read(folder.join(".app.db.part")).unwrap(), b"planted");
-    // The next backup stays with the group that its owner chose.
+    // The next backup keeps the group that the user set on the old one.
     chown(&path, None, Some(OTHER)).unwrap();
     quorlite(&server, &["backup", "-o", text(&path)]).run().expect();
     assert_eq!(fs::metadata(&path).unwrap().gid(), OTHER);

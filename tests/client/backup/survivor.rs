@@ -1,4 +1,5 @@
-//! After a power cut only one of three nodes comes back, and its log holds more than its database.
+//! Tests backups and `quorlited rescue` when only one of three nodes restarts after a power cut,
+//! and its Raft log holds acknowledged writes that are not yet in its database.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,7 +43,7 @@ fn rescue(directory: &Path, file: &Path) -> Output {
     command.arg("rescue").args([directory, file]).output().expect("it can be run")
 }
 
-/// Every file of a folder, with its bytes.
+/// Returns the path and contents of every file under a directory, sorted by path.
 fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).expect("it is there") {
@@ -85,7 +86,8 @@ fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
         node.kill9();
     }
     let survivor = &mut nodes[1];
-    // Without this file it knows of no committed entry after its checkpoint.
+    // The watermark file records the last applied entry. Without it, the node knows of no committed
+    // entry after its checkpoint.
     fs::remove_file(survivor.directory().join("raft/watermark")).expect("it is there");
     survivor.spawn();
     eventually("the survivor answers", WAIT_MAX, || survivor.try_get(OWN));

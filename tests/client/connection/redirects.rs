@@ -1,4 +1,4 @@
-//! The client repeats the same request at the target of a redirect.
+//! Tests that the client repeats the same request at the location of a redirect.
 
 use super::{leader, named, port, run};
 use crate::client::fake::{Fake, reply};

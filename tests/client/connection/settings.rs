@@ -15,7 +15,7 @@ use crate::client::program::command;
 use crate::client::pty::Pty;
 use crate::support::server::Server;
 
-/// A file that only its owner can read.
+/// Writes a file with mode 0600 under `home`, creating its directories.
 fn write(home: &Path, name: &str, text: &str) -> PathBuf {
     let path = home.join(name);
     fs::create_dir_all(path.parent().expect("it is in a folder")).expect("the folder is made");
@@ -85,7 +85,7 @@ fn the_command_line_counts_before_the_environment_before_the_file() {
         let ran = run(home.path(), &arguments, environment);
         assert_eq!(ran.expect(), format!("{expected} x\n"), "{arguments:?} {environment:?}");
     }
-    // A variable gives the whole address: the file's port is not that host's.
+    // The variable specifies the whole address, so the port in the file does not apply.
     assert_default_port(home.path(), &[(our, "db.example"), (option, path)], &["leader"]);
 }
 
@@ -302,8 +302,8 @@ fn a_password_is_asked_for_on_a_terminal_and_not_shown() {
     assert_eq!(fake.heads().len(), 1);
 }
 
-/// Checks that the client asks port 4001. A proxy takes the request, because a real node may listen
-/// on that port of this machine.
+/// Asserts that the client connects to port 4001. A fake proxy receives the request, because a real
+/// node may be listening on that port of the test host.
 fn assert_default_port(home: &Path, variables: &[(&str, &str)], arguments: &[&str]) {
     let proxy = named("proxy");
     let url = format!("http://{}", proxy.address);

@@ -1,4 +1,4 @@
-//! https with valid certificates and with each kind of invalid one.
+//! Tests of HTTPS connections, with valid certificates and with each kind of invalid one.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -19,7 +19,7 @@ use super::{leader, named, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::quorlite_alone;
 
-/// A certificate authority.
+/// A certificate authority that exists only for one test.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
@@ -39,6 +39,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), certificate }
     }
 
+    /// Issues a certificate for 127.0.0.1, after `change` has adjusted its parameters.
     fn vouch(&self, change: impl FnOnce(&mut CertificateParams)) -> Identity {
         let names = ["127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).expect("the name is valid");
@@ -112,6 +113,7 @@ impl FakeTlsServer {
         FakeTlsServer { address, heads }
     }
 
+    /// Starts a server that needs no client certificate and reports `safe` as the leader.
     fn plain(identity: &Identity) -> FakeTlsServer {
         FakeTlsServer::start(identity, None, reply("200 OK", &[], &leader("safe")))
     }

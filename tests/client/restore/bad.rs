@@ -1,4 +1,5 @@
-//! Both client and server reject invalid files with a reason and leave the data unchanged.
+//! Tests that both client and server reject invalid files with a reason and leave the data
+//! unchanged.
 
 use super::{SCHEMA, digest, gzip, leave_open, names, put, put_database, restore, server};
 use crate::client::fake::{Fake, reply};
@@ -129,7 +130,7 @@ fn what_cannot_be_read_is_a_local_failure() {
     ] {
         quorlite_alone(home.path(), &arguments).run().fails(8, words);
     }
-    // Verifying SQL text needs a temporary folder, which cannot be created here.
+    // Verifying SQL text needs a temporary directory, which cannot be created in `/proc`.
     std::fs::write(home.path().join("text"), b"CREATE TABLE a(b);").unwrap();
     let call = quorlite_alone(home.path(), &["restore", "--dry-run", "--offline", "text"]);
     let ran = call.environment("TMPDIR", "/proc").run();

@@ -43,6 +43,7 @@ fn interrupt(child: &Child) {
     kill_process(pid.expect("a process has an id"), Signal::INT).expect("a child can be signalled");
 }
 
+/// Counts the uploads that the server holds in its directory `bodies`.
 fn incoming(server: &Server) -> usize {
     names(&server.directory().join("bodies")).len()
 }
@@ -245,7 +246,8 @@ fn a_full_disk_is_said_whosever_it_is() {
     assert_eq!(digest(&full), before);
 }
 
-/// Less than the smallest file below, so no restore can hold its file.
+/// Memory limit for the client. It is far below the size of the test database, so a restore cannot
+/// hold that file in memory.
 const MEMORY_MAX: u64 = 16 << 20;
 
 #[test]

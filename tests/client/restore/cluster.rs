@@ -1,4 +1,5 @@
-//! A restore through a follower reaches every node; a refused one reaches none.
+//! Tests that a restore through a follower reaches every node, and that a refused restore reaches
+//! none.
 
 use std::time::Duration;
 

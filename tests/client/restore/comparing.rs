@@ -1,4 +1,4 @@
-//! `query --in` and `diff` read every kind of backup, and leave no file behind.
+//! Tests that `query --in` and `diff` read every kind of backup, and leave no file behind.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! `restore` asks for confirmation on a terminal, but not in a script.
+//! Tests that `restore` asks for confirmation on a terminal, but not in a script.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};

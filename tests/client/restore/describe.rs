@@ -1,4 +1,4 @@
-//! `restore --dry-run` prints exactly the expected output and changes nothing.
+//! Tests that `restore --dry-run` prints exactly the expected description and changes nothing.
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -23,7 +23,7 @@ const LIVE: [&str; 6] = [
     "PRAGMA user_version=4",
 ];
 
-/// Writes a sidecar in the format that `backup` uses.
+/// Writes a sidecar (`FILE.json`, which describes a backup) in the format that `backup` uses.
 fn put_sidecar(server: &Server, name: &str, bytes: &[u8]) {
     let sha256: String = Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect();
     let sidecar = json!({

@@ -77,14 +77,14 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().expect("memory takes it")
 }
 
-/// Puts a file into the server's scratch folder, where the client runs.
+/// Writes a file in the server's temporary directory, where the client runs.
 fn put(server: &Server, name: &str, bytes: &[u8]) -> PathBuf {
     let path = server.scratch().join(name);
     fs::write(&path, bytes).expect("a file can be written");
     path
 }
 
-/// Creates a database from `sql` in the server's scratch folder.
+/// Creates a database from `sql` in the server's temporary directory, and returns its bytes.
 fn put_database(server: &Server, name: &str, sql: &str) -> Vec<u8> {
     database::create(&server.scratch().join(name), sql)
 }
@@ -94,7 +94,7 @@ fn restore(server: &Server, arguments: &[&str]) -> RunOutput {
     quorlite(server, &all).run()
 }
 
-/// Lists a folder without the server's own files.
+/// Lists the file names in a directory, without the server's own files.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("the folder can be read");
     let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();

@@ -1,4 +1,5 @@
-//! Ordinary mistakes with backups and values: the data arrives intact, or the user is told.
+//! Tests of common user mistakes with backups and values: either the data arrives intact, or the
+//! user gets an error or a warning.
 
 use std::process::{Command, Stdio};
 
@@ -12,7 +13,7 @@ use crate::support::server::Server;
 
 const WARNING: &str = "X-QUORLITE-WARNING";
 
-/// Runs a shell line in the server's scratch directory, with the client in its `PATH`.
+/// Runs a shell command in the server's temporary directory, with the client in its `PATH`.
 fn enter(server: &Server, line: &str) -> RunOutput {
     let programs = std::path::Path::new(client_program()).parent().unwrap().display();
     let mut shell = Command::new("sh");
@@ -51,7 +52,7 @@ fn a_backup_in_place_of_sql_names_restore() {
 fn an_empty_file_is_reported_and_changes_nothing() {
     let server = server();
     let before = digest(&server);
-    // The file name in its header makes this one long enough for `/boot`.
+    // The file name in the gzip header makes this empty file long enough for `/boot`.
     let named = flate2::GzBuilder::new().filename("a-backup-that-has-failed.db");
     let packed = named.write(Vec::new(), flate2::Compression::fast()).finish().unwrap();
     let zstd = zstd::encode_all(&b""[..], 1).unwrap();
@@ -210,7 +211,8 @@ fn slips_with_curl_get_a_warning() {
         assert!(is_advised(&send(&commented.replace('\n', "")).json()["warning"]), "{route}");
         let whole = send(commented);
         assert_eq!((whole.header(WARNING), whole.json().get("warning")), ("", None));
-        // This may have been a right call, so its body stays.
+        // This request may have been correct, so the warning is only in the header and the response
+        // body is unchanged.
         let joined = send("DELETE FROM t;INSERT INTO t VALUES('ab');");
         assert!(is_advised(&json!(joined.header(WARNING))), "{route}");
         assert_eq!(joined.json().get("warning"), None);

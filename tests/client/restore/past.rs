@@ -1,4 +1,5 @@
-//! The commands that take a moment ask the cluster, and print what they print with an archive.
+//! Tests of time travel in the client. Commands that accept a point in time (`--at`, `--before`)
+//! read the nodes' undo log, and print the same output as they do with an archive.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
-/// Only a failing test waits this long.
+/// Timeout for all waits. Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 const NAMES: &str = "SELECT group_concat(name) FROM t";
@@ -20,7 +21,7 @@ fn run(server: &Server, words: &[&str]) -> RunOutput {
     quorlite(server, words).environment("TZ", "NPT-5:45").run()
 }
 
-/// Deletes a row, and writes another afterwards. Returns the entry of the mistake.
+/// Deletes a row, and inserts another afterwards. Returns the Raft index of the deletion.
 fn make_a_mistake(server: &Server) -> String {
     server.execute(&[
         "CREATE TABLE t (id INTEGER PRIMARY KEY, name)",
@@ -120,7 +121,7 @@ fn the_local_past_and_the_archive_give_the_same_output() {
 fn a_server_that_ignores_the_moment_is_noticed() {
     let (home, server) = (tempfile::tempdir().unwrap(), Server::fresh());
     server.execute(&["CREATE TABLE t (name)"]);
-    // In the last case, only the first request reaches a node that knows the past.
+    // In the last case, only the first request reaches a node that supports time travel.
     let named = [("X-QUORLITE-MOMENT", "entry=4, unix_ms=1")];
     for first in
         [reply("200 OK", &[], b""), reply("405 No", &[], b""), reply("200 OK", &named, b"")]

@@ -1,5 +1,6 @@
-//! `restore --table` after keys were reused, row ids have moved or columns have changed, and with
-//! full-text indexes. Each refusal is followed by the way out that it names.
+//! Tests of `restore --table` after keys were reused, row ids have moved or columns have changed,
+//! and with full-text indexes and triggers. After a refusal, the tests apply the remedy that its
+//! message suggests.
 
 use super::tables::asked;
 use super::{digest, put_database, restore};
@@ -24,6 +25,7 @@ impl RowsFixture {
         Self(Server::fresh())
     }
 
+    /// Creates the backup `file` from the SQL `saved`, restores it, and then runs the SQL `since`.
     fn begin(&self, saved: &str, since: &str) {
         std::fs::remove_file(self.0.scratch().join("file")).ok();
         put_database(&self.0, "file", saved);
@@ -46,6 +48,8 @@ impl RowsFixture {
         assert_eq!(digest(&self.0), before);
     }
 
+    /// Runs the SQL `meanwhile` while the client waits for confirmation. Asserts that the restore
+    /// then fails with `reason` and changes nothing.
     fn stops_after(&self, options: &str, meanwhile: &str, why: &str) {
         let mut terminal = asked(&self.0, &[vec!["restore"], words(options)].concat());
         self.write(meanwhile);
@@ -211,7 +215,8 @@ fn a_table_that_a_cascade_has_emptied_is_named() {
     assert!(ran.status == Some(0) && ran.stderr.contains("--table orders --only-m"), "{ran:?}");
 }
 
-/// Articles, a log, and an index `words` with its options and its triggers' condition.
+/// Returns SQL for a table of articles `a`, a table `log`, and an FTS5 index `words` that triggers
+/// maintain. `options` are the index's options, and `when` is the triggers' condition.
 fn articles(options: &str, when: &str) -> String {
     let remove = if options.is_empty() {
         "DELETE FROM words WHERE rowid = old.id"
@@ -375,7 +380,8 @@ fn a_mirror_follows_and_other_derived_data_is_named() {
     }
 }
 
-/// Triggers keep `c.n` from the orders `o`, and `o.total` from the items `i`.
+/// A schema in which triggers maintain `c.n` from the orders `o`. `ITEM_TRIGGERS` maintain
+/// `o.total` from the items `i`.
 const CHAIN: &str = "
     CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, n DEFAULT 0);
     CREATE TABLE o(id INTEGER PRIMARY KEY AUTOINCREMENT, c, total DEFAULT 0);

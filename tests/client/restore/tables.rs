@@ -1,4 +1,4 @@
-//! `restore --table` changes what its preview showed, or nothing.
+//! Tests that `restore --table` makes exactly the changes that its preview showed, or none.
 
 use super::{digest, put_database, restore};
 use crate::client::program::quorlite;
@@ -25,7 +25,7 @@ fn shop() -> Server {
     server
 }
 
-/// Starts the client on a terminal, and waits for its question.
+/// Starts the client on a terminal, and waits until it asks for confirmation.
 pub(super) fn asked(server: &Server, words: &[&str]) -> Pty {
     let node = server.http().to_string();
     let mut terminal = Pty::start(server.scratch(), &[&["-H", &node], words].concat());

@@ -1,4 +1,5 @@
-//! `undo` brings back the previous database, and only the one that it showed.
+//! Tests that `undo` restores the database from before the last load, and only the one that its
+//! prompt showed.
 
 use std::fs;
 

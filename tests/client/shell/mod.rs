@@ -1,4 +1,4 @@
-//! Tests of the client: the shell, piped, in batches and on a terminal.
+//! Tests of the client's shell: with piped input, in batch mode and on a terminal.
 
 mod batch;
 mod piped;

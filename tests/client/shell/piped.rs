@@ -1,4 +1,4 @@
-//! With piped input and no command, the shell's output matches rqlite's byte for byte.
+//! Tests that with piped input and no command, the shell's output matches rqlite's byte for byte.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -14,7 +14,7 @@ use crate::support::server::Server;
 /// The end of the input.
 const END: &str = "^D";
 
-/// The prefix and suffix of each number that varies between runs.
+/// The text before and after each number that varies between runs.
 const VOLATILE: [(&str, &str); 6] = [
     ("Run Time: ", " seconds"),
     ("affected (", " sec)"),
@@ -24,7 +24,8 @@ const VOLATILE: [(&str, &str); 6] = [
     ("WALs checkpointed: ", "\n"),
 ];
 
-/// Runs a transcript on a fresh server, in a folder with `files`. Returns the difference, if any.
+/// Runs a transcript on a fresh server, in a directory with `files`. Returns the difference, if
+/// any.
 pub(crate) fn check(path: &Path, files: &[(&str, &str)]) -> Option<String> {
     let text = fs::read_to_string(path).expect("the transcript can be read");
     let claim: String = text.lines().take_while(|line| line.starts_with('#')).collect();

@@ -1,5 +1,6 @@
-//! Gives random calls to `quorlite sqlite3` and to the real program, version 3.40 on x86-64.
-//! Standard output and success must be equal.
+//! Differential tests that make the same random calls to `quorlite sqlite3` and to the real
+//! `sqlite3`, version 3.40 on x86-64. Both must print the same standard output, and both must
+//! succeed or both fail.
 //!
 //! `SQLITE3_SEEDS` sets the number of databases, and `SQLITE3_FIRST` the first seed.
 
@@ -28,7 +29,8 @@ const SETTINGS: &str = ".headers on~.header off~.headers~.separator ,~.separator
 const LISTINGS: &str =
     ".tables~.indexes~.schema~.schema --nosys~.dump~.dump~.dump --data-only~.dump --nosys";
 
-/// None matches a built-in virtual table, which only `sqlite3` lists.
+/// Name patterns for `LISTINGS`. None matches a built-in virtual table, because only the real
+/// `sqlite3` lists those.
 const PATTERNS: &str = "~~~~t~T~t%~%ng%~_~v~i~n~box~'x y'~[tv]*~main.t~sqlite_master~none~t n";
 
 const OBJECTS: &str = "CREATE INDEX i ON t(a) -- why\n~CREATE INDEX j ON t(b) /* why */~\
@@ -63,7 +65,8 @@ fn several(random: &mut Random, bound: u64, choices: &'static str) -> Vec<&'stat
     (0..random.below(bound)).map(|_| pick(random, choices)).collect()
 }
 
-/// Reals are computed, because the two versions of SQLite read some decimals differently.
+/// Returns an expression for a random real. It is computed rather than a literal, because the two
+/// versions of SQLite parse some decimals differently.
 fn real(random: &mut Random) -> String {
     let digits = random.next().cast_signed() >> (11 + random.below(50));
     match random.below(3) {
@@ -94,7 +97,7 @@ fn database(random: &mut Random) -> String {
     sql + "COMMIT;"
 }
 
-/// Every line begins with `start`.
+/// Returns the contents of a random file for `.import`, in which every line begins with `start`.
 fn rows_file(random: &mut Random, start: &str) -> String {
     let (between, after) = (pick(random, ",~,~|~\t"), pick(random, "\n~\r\n"));
     let bound = [4, 4, 13][random.place(3)];
@@ -149,7 +152,7 @@ impl BothShells {
         Some(Self { server: Server::fresh(), calls: 0, failures: 0, bytes: 0, differences: 0 })
     }
 
-    /// Returns whether both programs did the same.
+    /// Runs both programs. Returns whether they agree in standard output and success.
     fn compare(&mut self, arguments: &[&str], input: &str) -> bool {
         let folder = self.server.scratch();
         fs::write(folder.join("input"), input).unwrap();

@@ -1,4 +1,5 @@
-//! The many rows of a dump end as if each ran by itself in plain SQLite.
+//! Tests that the INSERTs of a dump, which are batched for speed, give the same results as if each
+//! ran by itself in plain SQLite.
 
 use std::fs;
 
@@ -13,7 +14,7 @@ fn pick(random: &mut Random, from: &[&'static str]) -> &'static str {
     from[usize::try_from(random.below(from.len() as u64)).unwrap()]
 }
 
-/// The rows begin in line 2, and each has its line as its id.
+/// Builds a dump whose rows begin on line 2. Each row's id is its line number.
 fn dump(rows: usize) -> String {
     let row = |id| format!("INSERT INTO t VALUES({id},'a;{}');\n", "b".repeat(50));
     let rows: String = (2..rows + 2).map(row).collect();
@@ -67,7 +68,7 @@ fn a_bad_dump_is_named_by_its_line_and_changes_nothing() {
     let deletes = good.replace("INSERT INTO t VALUES(3456,", "DELETE FROM live WHERE a IN (1,");
     run("restore", &deletes).fails(7, "no such table: live");
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema, live"), 1);
-    // This needs a row that the client's first check leaves out.
+    // This statement needs a row that the client's first check of the dump skips.
     let copy = "CREATE TABLE u(a NOT NULL); INSERT INTO u VALUES((SELECT a FROM t WHERE id=9));";
     run("restore", &(good.clone() + copy)).expect();
     assert_eq!(server.value("SELECT count(*) FROM t, u"), 4000);

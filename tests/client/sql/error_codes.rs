@@ -1,11 +1,12 @@
-//! Codes decide what follows an error, and never words that a user has chosen.
+//! Tests that the handling of an error depends on its code, and never on message text that a user
+//! can choose, for example in a trigger.
 
 use serde_json::json;
 
 use crate::client::program::quorlite;
 use crate::support::server::{Options, Server};
 
-/// Each is a part of some real error.
+/// Misleading messages. Each is part of some real error message.
 const WORDS: [&str; 9] = [
     "not authorized",
     "not authorized: this statement needs the permission execute",
@@ -18,7 +19,8 @@ const WORDS: [&str; 9] = [
     "x; the output is incomplete",
 ];
 
-/// The table refuses each value but `good`, with the value as its message.
+/// Starts a server whose table `t` rejects every value but `good`, with the value as the error
+/// message.
 fn with_trigger() -> Server {
     let server = Server::fresh();
     server.execute(&[

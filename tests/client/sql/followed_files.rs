@@ -8,7 +8,8 @@ use crate::client::program::{Running, quorlite};
 use crate::support::eventually;
 use crate::support::server::{START_MAX, Server};
 
-/// Runs what a writer or a rotation does. `rows` prints a line for each number.
+/// Runs a shell script that acts as the file's writer or as log rotation. Its function `rows`
+/// prints a CSV line for each argument.
 fn act(folder: &Path, script: &str) {
     let script = format!(r#"rows() {{ printf '%s,x\r\n' "$@"; }}; {script}"#);
     let ran = Command::new("sh").args(["-ec", &script]).current_dir(folder).status();
@@ -94,7 +95,7 @@ fn edits_and_copies_by_hand_repeat_no_row() {
 #[test]
 fn the_rest_of_a_line_that_a_truncation_has_cut_is_no_row() {
     let server = server();
-    // Only its time of birth tells a copy from a renamed file.
+    // Only the creation time distinguishes a copy from a renamed file.
     if std::fs::metadata(server.scratch()).unwrap().created().is_err() {
         return;
     }

@@ -1,4 +1,4 @@
-//! `PRAGMA foreign_keys` applies to a whole script, also on a server without sessions.
+//! Tests that `PRAGMA foreign_keys` applies to a whole script, also on a server without sessions.
 
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};

@@ -1,4 +1,5 @@
-//! Imports that exceed one request, and users who lack the permission for them.
+//! Tests of imports that are too large for one request, and of users without the permission to run
+//! them.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,4 +1,5 @@
-//! How `sqlite3`, `script` and `--batch` read their input, and what follows an error.
+//! Tests of how the client's `sqlite3`, `script` and `--batch` read their input, and whether they
+//! continue after an error.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +9,7 @@ use crate::support::programs::client_program;
 use crate::support::server::Server;
 use crate::support::skipping::lacks;
 
-/// Arguments and inputs. They run in order on one database.
+/// Pairs of arguments and standard input. They run in order on one database.
 const SCRIPTS: &[(&[&str], &str)] = &[
     (&["CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES(1)", "SELECT changes()"], "SELECT 9;"),
     (&[], "SELECT 1; SELECT x; SELECT\n2;\n; SELECT 3;"),

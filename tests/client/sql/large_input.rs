@@ -1,4 +1,4 @@
-//! The client's memory does not grow with its input.
+//! Tests that the client's memory use does not grow with its input.
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 
-/// Rows of 2 kB. They begin in line 2, and each has its line as its id.
+/// Builds a dump with rows of 2 kB that begin on line 2. Each row's id is its line number.
 fn dump(rows: usize) -> String {
     let row = |id| format!("INSERT INTO t VALUES({id},'a;{}');\n", "b".repeat(2000));
     let rows: String = (2..rows + 2).map(row).collect();
@@ -25,7 +25,7 @@ fn with_table(server: Server) -> Server {
 fn a_large_transaction_waits_on_disk() {
     let server = with_table(Server::fresh());
     let peak = |entrance: &[&str], rows: usize| -> u64 {
-        // Nobody reads this result, so the client stays.
+        // The test never reads this large result, so the client stays alive to be measured.
         let last = "UPDATE t SET a = 0 WHERE id = 2 RETURNING hex(zeroblob(50000));";
         let path = server.scratch().join("d");
         fs::write(&path, dump(rows) + last).unwrap();

@@ -1,4 +1,5 @@
-//! Imports of what loggers really write: local numbers, new keys, NaN, NUL bytes and stray quotes.
+//! Tests imports of what data loggers really write: locale-specific numbers, new JSON keys, NaN,
+//! NUL bytes and stray quotes.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -29,7 +30,8 @@ fn follow(server: &Server, options: &[&str]) -> Running {
     quorlite(server, &[&["import", "--follow", "-", "t"], options].concat()).start_piped()
 }
 
-/// A shell that runs `line` in the scratch directory, with the client in its `PATH`.
+/// Builds a shell that runs `line` in the server's temporary directory, with the client in its
+/// `PATH`.
 fn shell(server: &Server, line: &str) -> Command {
     let programs = std::path::Path::new(client_program()).parent().unwrap().display();
     let mut shell = Command::new("sh");

@@ -1,4 +1,5 @@
-//! Tests of the client: query, execute, script, schema, tables, import.
+//! Tests of the client's SQL commands: `query`, `execute`, `script`, `schema`, `tables`, `import`
+//! and `sqlite3`.
 
 #[cfg(test)]
 mod beside_sqlite3;

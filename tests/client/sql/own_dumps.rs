@@ -1,4 +1,5 @@
-//! Each kind of dump loads through each entrance, also if it writes `sqlite_schema`.
+//! Tests that each kind of dump loads through each client command, even a dump that writes to
+//! `sqlite_schema`.
 
 use std::fs;
 use std::process::Command;

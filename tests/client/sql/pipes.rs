@@ -163,7 +163,8 @@ fn a_signal_stores_what_was_read_or_names_what_is_lost() {
     await_message(&server, "stdin:3: not stored: 2\n");
 }
 
-/// Starts a proxy that holds the first answer with the row id 77, and drops it when told to.
+/// Starts a proxy that holds back the first response with the row id 77. Returns its address, and a
+/// sender that makes it drop that response and close the connection.
 fn losing_proxy(server: &Server) -> (String, mpsc::Sender<()>) {
     let (listener, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.http());
     let (address, (tell, told)) = (listener.local_addr().unwrap(), mpsc::channel());

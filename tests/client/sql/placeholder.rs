@@ -1,4 +1,6 @@
-//! Which file names of `quorlite sqlite3` mean the cluster.
+//! Tests which database file names `quorlite sqlite3` maps to the cluster. A *placeholder* is a
+//! file, named by `QUORLITE_PLACEHOLDER`, that stands for the cluster. Once one is set, other names
+//! go to the real `sqlite3`.
 
 use std::fs;
 use std::process::Command;

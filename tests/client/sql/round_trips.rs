@@ -1,4 +1,5 @@
-//! The client and `sqlite3` can both read back the client's output.
+//! Tests that both the client and `sqlite3` can read the client's output back without changing a
+//! value.
 
 use std::fs;
 use std::process::Command;
@@ -54,7 +55,7 @@ fn inserts_run_in_sqlite3_and_in_a_script() {
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "8\n");
 }
 
-/// Values that plain JSON changes, each in columns of every kind.
+/// Inserts values that plain JSON cannot represent exactly, each into columns of every type.
 const HARD: &str = "INSERT INTO t SELECT column1, column1, column1, column1, column1, column1 \
     FROM (VALUES (2.0), (1), (CAST(x'4af67267' AS TEXT)), (char(65533)), (x'00ff'), (x''), (''), \
     (9e999), (-9e999), ('Infinity'), ('AP8='), ('2020-05-01'), (1e20), (0.1), (NULL), \
@@ -70,7 +71,8 @@ fn sqlite(server: &Server, commands: &[&str]) -> String {
     String::from_utf8(ran.stdout).expect("it prints UTF-8")
 }
 
-/// Asks `sqlite3` in how many rows the tables `t` and `u` of a file have equal types and bytes.
+/// Uses `sqlite3` to count the rows in which the tables `t` and `u` of a file have equal types and
+/// bytes.
 fn equal_rows(server: &Server, file: &str) -> String {
     let same = |name| format!("t.{name} IS u.{name} AND typeof(t.{name}) = typeof(u.{name})");
     let same = ["a", "r", "x", "b", "d", "f"].map(same).join(" AND ");

@@ -1,4 +1,5 @@
-//! Each call of the client is a new connection. It warns when a write relies on an earlier one.
+//! Tests the client's warnings about connection state. Each call of the client acts as a new
+//! connection, so `last_insert_rowid()` and `changes()` do not see the writes of an earlier call.
 
 use crate::client::program::quorlite;
 use crate::support::server::Options;

@@ -1,4 +1,8 @@
-//! Whole shell scripts for `sqlite3`: their file names, and the backups that they rotate.
+//! Tests whole shell scripts that were written for `sqlite3`: which of their database file names
+//! mean the cluster, and the backups that they rotate.
+//!
+//! A *placeholder* is a file that is configured to stand for the cluster. A *sidecar* describes a
+//! backup, and is stored in an extended attribute or in a separate file.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,7 +19,8 @@ use crate::support::skipping::lacks;
 
 const ROWS: &str = "SELECT count(*) FROM t";
 
-/// Changes a value of `$f` in place, which only a checksum shows.
+/// A shell command that changes a value in the file `$f` in place, so that only a checksum reveals
+/// it.
 const EDIT: &str = "printf R | dd of=$f bs=1 seek=$(grep -abo roses $f | cut -d: -f1) conv=notrunc";
 
 /// A write that would also work in an empty database.
@@ -217,7 +222,8 @@ fn the_sidecar_follows_a_rotation() {
     assert_ends(&server, &format!("cp -a kept usb; f=usb/0; {rot}; {restore}"), 1, "has changed");
 }
 
-/// Release 0.6.0 wrote this form, and file systems without extended attributes still get it.
+/// Release 0.6.0 wrote the sidecar as a hidden file, and the client still does on file systems
+/// without extended attributes.
 #[test]
 fn a_hidden_sidecar_file_still_counts() {
     let server = shop();
@@ -260,7 +266,7 @@ fn an_edited_backup_is_used_with_a_warning() {
         assert_eq!(server.value("SELECT a FROM t"), "Roses", "{restore}");
     }
     assert_ends(&server, "quorlite restore kept/b", 7, "remove kept/b.json");
-    // After a copy, the times no longer tell an edit from damage.
+    // After a copy, the modification times no longer distinguish an edit from damage.
     assert_ends(&server, "cp kept/b.json kept/b .; sqlite3 a.db '.restore b'", 1, "has changed");
 }
 

@@ -1,4 +1,5 @@
-//! Nodes find their cluster: after leaving it, by names, by multicast and through stores.
+//! Tests how nodes find their cluster: after leaving it, through DNS, through multicast DNS, and
+//! through etcd or Consul.
 
 mod networks;
 mod stores;
@@ -17,7 +18,7 @@ use crate::support::skipping::skip;
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// An outside server, killed on drop.
+/// A third-party server process, such as dnsmasq or etcd, that is killed on drop.
 struct ExternalServer(Child);
 
 impl ExternalServer {
@@ -39,6 +40,7 @@ fn command(line: &str) -> Command {
     command
 }
 
+/// Whether `program` is installed. If it is not, reports that the test is skipped.
 fn needs(program: &str) -> bool {
     let run = command(program).arg("--help").status();
     run.inspect_err(|_| skip(&format!("{program} is not installed"))).is_ok()
@@ -55,7 +57,8 @@ fn status(http: SocketAddr) -> Option<Value> {
     serde_json::from_slice(&reply.body).ok()
 }
 
-/// Waits until all nodes have a leader, and list each other at their present addresses.
+/// Waits until all nodes have a leader and list each other at their current addresses, with this
+/// number of voters.
 fn await_cluster(nodes: &[SocketAddr], voters: usize) {
     eventually("the nodes are one cluster", WAIT_MAX, || {
         let stores = nodes.iter().map(|http| Some(status(*http)?["store"].take()));
@@ -102,7 +105,7 @@ fn nodes_that_left_in_turn_come_back() {
     await_all(&nodes, 3);
 }
 
-/// A node that was started without flags, as a package does, and stopped.
+/// Returns a stopped node that has run once without flags, as it does after a package is installed.
 fn once_alone() -> Server {
     let mut node = spawned(Options::default());
     node.await_ready();

@@ -1,4 +1,4 @@
-//! The modes `dns`, `dns-srv` and `lan`, each node in a network namespace.
+//! Tests the discovery modes `dns`, `dns-srv` and `lan`, with each node in a network namespace.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use super::{ExternalServer, await_cluster, needs, spawned, status};
 use crate::cluster::namespaces::Namespaces;
 use crate::support::server::{Options, Server};
 
-/// Runs a node in a namespace. Its name server is in the first one.
+/// Returns the options to run a node in a namespace, with its name server in the first namespace.
 fn inside(namespaces: &Namespaces, place: usize, folder: &str, flags: &str) -> Options {
     let file = format!("{folder}/resolv{place}");
     if !fs::exists(&file).expect("the folder is ours") {
@@ -15,7 +15,7 @@ fn inside(namespaces: &Namespaces, place: usize, folder: &str, flags: &str) -> O
     }
     let prefix = namespaces.prefix(place);
     let mut starter: Vec<&str> = prefix.iter().map(String::as_str).collect();
-    // `ip netns exec` gives the command mounts of its own.
+    // `ip netns exec` gives the command its own mount namespace, so this mount stays private.
     starter.extend(["sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#, &file]);
     Options::default().starter(&starter).flags(&flags.split_whitespace().collect::<Vec<_>>())
 }
@@ -39,7 +39,7 @@ fn nodes_wait_for_their_names_and_find_each_other() {
         nodes.push(start(place, 400, "-disco-mode dns -bootstrap-expect 3"));
         nodes.push(start(place, 500, "-disco-mode dns-srv -bootstrap-expect 3"));
     }
-    // The answer with these names is too long for a datagram.
+    // These names make the DNS response too long for a UDP datagram.
     let long = format!("{}.", "x".repeat(60)).repeat(3);
     for place in 1..=4 {
         let (ip, target) = (namespaces.address(place), format!("{long}n{place}.test"));
@@ -69,7 +69,7 @@ fn boards_with_one_command_line_find_each_other_wherever_they_move() {
     };
     let stranger = spawned(board(1, "theirs").flags(&["-http-addr=:5001", "-raft-addr=:5002"]));
     stranger.await_line("1 of 3 nodes are here");
-    // All get new addresses, and then they get each other's.
+    // The nodes first all get new addresses, and then swap addresses with each other.
     for places in [[1, 2, 3], [4, 5, 6], [5, 6, 4]] {
         let disks = ["a", "b", "c"].map(|name| scratch.path().join(name));
         let start =

@@ -1,4 +1,5 @@
-//! The modes `etcd-kv` and `consul-kv`. A mock stands in for Consul unless that is installed.
+//! Tests the discovery modes `etcd-kv` and `consul-kv`. A mock stands in for Consul if Consul is
+//! not installed.
 
 use std::fs;
 use std::io::Read as _;
@@ -13,7 +14,8 @@ use super::{ExternalServer, WAIT_MAX, await_all, command, needs, spawned, status
 use crate::support::eventually;
 use crate::support::server::{Options, Server, free_port};
 
-/// `serve` starts the store, and `stop` ends it.
+/// Checks that nodes form a cluster through a key-value store, find each other at new addresses,
+/// and restart without the store. `serve` starts the store, and `stop` stops it.
 fn scenario<T>(mode: &str, config: &Value, serve: impl FnOnce() -> T, stop: impl FnOnce(T)) {
     let config = config.to_string();
     let flags = ["-disco-mode", mode, "-disco-config", &config];
@@ -76,7 +78,7 @@ fn nodes_meet_in_etcd_with_tls_and_a_user() {
     scenario("etcd-kv", &config, serve, drop);
 }
 
-/// The revision and the value of the only key.
+/// A mock of Consul's key-value API. Holds the revision and the value of its only key.
 #[derive(Default)]
 struct Mock(Mutex<(u64, Vec<u8>)>);
 
@@ -93,7 +95,8 @@ impl http::Handler for Mock {
             }
             _ if request.query == format!("cas={revision}") => {
                 (*revision, *value) = (*revision + 1, body);
-                // The founder does not learn that it has won.
+                // Fail the first response, so that the founding node does not learn that its write
+                // won.
                 (if *revision == 1 { 500 } else { 200 }, json!(true))
             }
             _ => (200, json!(false)),

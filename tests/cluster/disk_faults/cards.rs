@@ -1,6 +1,7 @@
-//! Faults below a real ext4, on the model of `scripts/card`: erase blocks, EIO and hangs.
+//! Tests faults below a real ext4 file system, on the SD card that `scripts/card` simulates: lost
+//! erase blocks, EIO and hangs.
 //!
-//! Each trial has a new card and a new cluster, so one failure does not hide the others.
+//! Each trial has a new card and a new cluster, so that one failure does not hide the others.
 //! `CARD_FAULTS` sets the number of trials, and `CLUSTER_SEED` the seed of the first.
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use crate::support::golden::say;
 use crate::support::skipping::skip;
 use crate::support::{Random, database, environment_number, eventually};
 
-/// Long enough for a node to take its disk for hung.
+/// Long enough for a node to conclude that its disk hangs.
 const HANG: Duration = Duration::from_secs(5);
 
 /// Makes the database larger than an erase block.
@@ -33,29 +34,29 @@ const BALLAST_IS_WHOLE: &str =
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CardFault {
     Erased,
-    /// One page gives EIO until it is rewritten.
+    /// Reads of one page fail with EIO until the page is rewritten.
     Unreadable,
-    /// Writes to the file give EIO for a while.
+    /// Writes to the file fail with EIO for a while.
     Unwritable,
-    /// The whole card hangs from the next access to the file.
+    /// The whole card hangs at the next access to the file.
     Hung,
 }
 
-/// How a trial has ended. A later one is worse.
+/// How a trial ended, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Ending {
-    /// The node has not touched the faulty place.
+    /// The node never accessed the faulty location.
     NotMet,
     Healed,
     LastWriteDropped,
-    /// A single node's advice has led to the data.
+    /// An operator recovered the data by following a single node's advice.
     NeededAHuman,
-    /// A member has not healed, or a single node's advice has not worked.
+    /// A member did not heal, or a single node's advice did not work.
     Stuck,
     Wrong,
 }
 
-/// A mounted card, removed on drop.
+/// A mounted simulated SD card, which is removed on drop.
 struct Card {
     folder: tempfile::TempDir,
 }
@@ -63,7 +64,7 @@ struct Card {
 struct CardTrial<'a> {
     card: &'a Card,
     fixture: FaultFixture,
-    /// The node on the card.
+    /// The node whose data directory is on the card.
     victim: usize,
 }
 
@@ -93,7 +94,7 @@ impl Card {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// How many requests have met EIO or a hang.
+    /// The number of I/O requests that have failed with EIO or hung.
     fn faults_met(&self) -> u64 {
         let counters: Value = serde_json::from_str(&self.run("counters", &[])).unwrap();
         counters["errors"].as_u64().unwrap() + counters["hangs"].as_u64().unwrap()
@@ -140,8 +141,8 @@ impl<'a> CardTrial<'a> {
         node.kill9();
     }
 
-    /// Harms any file that holds data. Returns the files that were hit, or `None` if the running
-    /// node has removed the place meanwhile.
+    /// Applies the fault to a random file that holds data. Returns text that lists the affected
+    /// files, or `None` if the running node has meanwhile removed the chosen location.
     fn inflict(&mut self, fault: CardFault) -> Option<String> {
         let files = files_below(self.fixture.cluster.node(self.victim).directory());
         let path = &files[self.fixture.random.place(files.len())];
@@ -163,7 +164,7 @@ impl<'a> CardTrial<'a> {
         output.status.success().then_some(hit)
     }
 
-    /// Makes the node use its files until it meets the fault. Returns whether it has.
+    /// Makes the node use its files until it triggers the fault. Returns whether it did.
     fn provoke(&self, met_before: u64) -> bool {
         let is_met = || self.card.faults_met() > met_before;
         let node = self.fixture.cluster.node(self.victim);
@@ -185,15 +186,15 @@ impl<'a> CardTrial<'a> {
         false
     }
 
-    /// Lets the node meet a fault that passes, and ends that fault.
+    /// Makes the node trigger a transient fault, and then ends the fault.
     fn endure(&mut self, fault: CardFault, met_before: u64) {
         if !self.provoke(met_before) && fault == CardFault::Hung {
-            // The node does not use that file now, so any other will do.
+            // The node does not currently use that file, so hang on any access.
             self.card.run("hang", &["300"]);
             self.provoke(met_before);
         }
         if fault == CardFault::Hung && !self.fixture.is_alone() {
-            // The others must go on while the card hangs.
+            // The other nodes must keep accepting writes while the card hangs.
             self.fixture.write(self.victim);
         }
         self.card.run("mend", &[]);
@@ -225,7 +226,8 @@ impl<'a> CardTrial<'a> {
         self.fixture.recover(victim, may_drop.then_some(&last_write));
         let mut is_met = fault == CardFault::Erased || self.card.faults_met() > met_before;
 
-        // The page cache may hide damage, and a repair must be on the card.
+        // Cut the power, because the page cache may hide damage and a repair must have reached the
+        // card.
         self.cut_power();
         let met_before = self.card.faults_met();
         self.fixture.cluster.spawn(victim);
@@ -238,7 +240,7 @@ impl<'a> CardTrial<'a> {
         match self.fixture.outcome {
             Outcome::HealedOrNoEffect if !is_met => Ending::NotMet,
             Outcome::HealedOrNoEffect | Outcome::HealedByRestart => Ending::Healed,
-            // Such a fault destroys nothing.
+            // A transient fault destroys no data, so it must not need an operator.
             Outcome::RepairedByAdvice | Outcome::RestoredByAdvice if is_passing => Ending::Stuck,
             Outcome::RepairedByAdvice | Outcome::RestoredByAdvice => Ending::NeededAHuman,
             Outcome::LastWriteDropped => Ending::LastWriteDropped,

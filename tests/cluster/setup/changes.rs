@@ -1,4 +1,5 @@
-//! A setting that changes after the set-up takes effect, or the command says that it has not.
+//! Tests settings that change after `init`: either the change takes effect, or the command reports
+//! that it did not.
 
 use std::fs;
 use std::process::Command;
@@ -9,6 +10,7 @@ use super::{PATIENCE, SetupNode, done, founded, ran};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 
+/// Starts the node, expects it to exit with an error, and returns its log.
 fn refusal(node: &mut SetupNode) -> String {
     let (http, raft) = (node.http.clone(), node.raft.clone());
     node.spawn(&["-http-addr", &http, "-raft-addr", &raft]);
@@ -120,7 +122,7 @@ fn a_joining_box_inherits_the_flags_and_targets_of_init() {
     eventually("the target", PATIENCE, || second.client(&["backups", "targets"]).find("copies"));
     assert!(second.client(&["settings"]).contains("1m17s"));
 
-    // As after a crash between the entry and the removal of this file.
+    // Simulate a crash after the settings entry was written but before this marker was removed.
     let marker = first.data().join("setup/founding");
     first.kill();
     fs::write(&marker, "").unwrap();
@@ -135,7 +137,8 @@ fn a_joining_box_inherits_the_flags_and_targets_of_init() {
     assert!(code == Some(1) && err.contains("settings unset tx-idle-timeout"), "{err}");
 }
 
-/// Writes a file of `-auto-backup` with a target in each of these folders, and returns its path.
+/// Writes an `-auto-backup` file with one target for each of these directories, and returns its
+/// path.
 fn targets_in(node: &SetupNode, name: &str, folders: &[&str]) -> String {
     let path = |name: &str| node.scratch.path().join(name);
     let target = |folder: &&str| {
@@ -173,7 +176,7 @@ fn the_copies_of_init_follow_its_box_until_a_command_touches_them() {
     await_targets(&second, &["to-b", "to-d"]);
     await_targets(&first, &["to-a", "to-b", "to-d"]);
 
-    // One of two voters elects no leader.
+    // The first node will restart alone, and one of two voters cannot elect a leader.
     eventually("the copy", PATIENCE, || first.client(&["backups", "targets"]).find("in place"));
     second.kill();
     first.kill();

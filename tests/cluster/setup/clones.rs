@@ -1,4 +1,5 @@
-//! A card that was cloned after `init` is named as the cause, and the advice makes it a member.
+//! Tests hosts whose SD card was cloned after `init`. The error must identify the cloning as the
+//! cause, and following its advice must make the clone a member.
 
 use std::fs;
 use std::process::Command;
@@ -6,7 +7,7 @@ use std::process::Command;
 use super::{PATIENCE, SetupNode, done, ran, with_majority};
 use crate::support::eventually;
 
-/// Copies a stopped box. Its new ports stand for the address of another box.
+/// Copies a stopped host. The clone's new ports stand in for the address of another host.
 fn clone_of(original: &SetupNode) -> SetupNode {
     let clone = SetupNode::new();
     done(ran(Command::new("cp").arg("-a").arg(original.data()).arg(clone.data())));
@@ -49,7 +50,7 @@ fn clones_of_each_age_are_named_and_become_members() {
     started.start();
     of_member.spawn(&[]);
     of_member.await_line("copies of one data directory");
-    // Without its identity, it does not wait for the member to stop.
+    // Even without its identity files, the clone does not wait for the original member to stop.
     of_member.kill();
     for name in ["identity", "identity.copy"] {
         fs::write(of_member.data().join(name), [0; 64]).unwrap();

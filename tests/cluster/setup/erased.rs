@@ -1,4 +1,5 @@
-//! A card loses the files of `setup/`.
+//! Tests recovery after an SD card loses the files in `setup/` (keys, users and flags). A node
+//! restores them from its redundant copy, `setup/spare`, or else tells the operator what to do.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use super::{PATIENCE, SetupNode, done, founded, ran, with_majority};
 use crate::support::{corrupt, eventually};
 
-/// Fills the beginning of each file in a folder of the data directory.
+/// Overwrites the first `bytes_max` bytes of each file in a subdirectory of the data directory.
 fn erase(node: &SetupNode, folder: &str, byte: u8, bytes_max: usize) {
     for file in fs::read_dir(node.data().join(folder)).unwrap().flatten() {
         if let Ok(old) = fs::read(file.path()) {

@@ -1,4 +1,5 @@
-//! Further names, the administrator's certificate and `lan-ca.pem`, as other clients see them.
+//! Tests the HTTPS setup of `init` with third-party clients: additional host names, the operator's
+//! own certificate, and `lan-ca.pem`, a CA certificate that is valid only for private names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,8 @@ use crate::support::skipping::lacks;
 const CURL: &str =
     r#"curl -sS --noproxy '*' --cacert "$1" --connect-to "::127.0.0.1:$3" "https://$2/""#;
 
-/// Shell commands that trust the file `$1`, and expect the name `$2` at the local port `$3`.
+/// Shell commands that trust the CA file `$1`, and expect the host name `$2` at the local port
+/// `$3`.
 const CLIENTS: [&str; 4] = [
     CURL,
     r#"openssl s_client -verify_return_error -x509_strict -CAfile "$1" -servername "$2" \
@@ -65,7 +67,7 @@ fn the_lan_authority_holds_for_later_private_names_and_for_no_others() {
         assert_eq!(code == Some(0), is_trusted, "{err}");
     }
 
-    // A directory of release 0.4.0 has neither file.
+    // A data directory from release 0.4.0 has neither of these files.
     for name in ["setup/lan-ca.pem", "setup/lan.pem"] {
         fs::remove_file(second.data().join(name)).unwrap();
     }

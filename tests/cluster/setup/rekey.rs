@@ -1,4 +1,5 @@
-//! Removed and lost boxes: `quorlite remove`, and `quorlited rekey`.
+//! Tests how removed or lost hosts are locked out: `quorlite remove`, and `quorlited rekey`, which
+//! replaces the cluster's keys, passwords and join token.
 
 use std::net::TcpStream;
 
@@ -15,7 +16,8 @@ const KEYS: [&str; 7] = [
     "token.secret",
 ];
 
-/// Boxes with the ids 0, 1 and so on, of which the first `voters` vote, and their token.
+/// Starts hosts with the ids 0, 1 and so on, of which the first `voters` vote. Returns them and
+/// their join token.
 fn boxes<const N: usize>(voters: usize) -> ([SetupNode; N], String) {
     let (mut all, mut token) = ([(); N].map(|()| SetupNode::new()), String::new());
     for (number, node) in all.iter_mut().enumerate() {
@@ -58,7 +60,8 @@ impl SetupNode {
         });
     }
 
-    /// The statuses with which `to` answers this box's certificate, passwords and token.
+    /// The HTTP statuses with which `to` responds to this host's certificate, its three passwords
+    /// and its token.
     fn statuses_at(&self, to: &Self) -> [String; 5] {
         let status = |address: &str, path: &str, words: &[&str]| {
             let mut curl = Command::new("curl");
@@ -89,7 +92,7 @@ fn nothing_of_a_lost_leader_is_admitted_and_a_member_that_was_off_comes_back() {
     }
     let ([lost, first, second, mut off], old_token) = boxes(3);
     first.client(&["users", "add", "app", "--perms", "query"]);
-    // The cluster then has the old password of this user too.
+    // This change also puts the user's old password into the replicated cluster state.
     first.client(&["users", "perms", "node", "join,status"]);
     let backup = first.scratch.path().join("backup").display().to_string();
     first.client(&["backup", &backup]);
@@ -195,7 +198,7 @@ fn a_member_that_could_not_restart_stops_rekey_before_any_change() {
     fs::write(setup.join("flags"), format!("{flags}-auto-backup=gone.json\n")).unwrap();
     fails(ran(&mut first.rekey("0,1")), "gone.json");
     fs::write(setup.join("flags"), flags).unwrap();
-    // This fails the write, as a full disk does.
+    // A directory in the way makes the write fail, as a full disk would.
     fs::create_dir(setup.join("keys.next.tmp")).unwrap();
     fails(ran(&mut first.rekey("0,1")), "nothing was changed: node 1 could not restart");
     second.has_the_data();
@@ -243,7 +246,8 @@ fn repeating_rekey_mends_a_kill_at_each_step() {
         return skip("strace is missing");
     }
     let (mut all, _) = boxes::<2>(2);
-    // Three connections ask for reports, two drain, two carry the keys, and the eighth finishes.
+    // `rekey` makes eight connections: three request reports, two drain the write queues, two carry
+    // the keys, and the last finishes.
     for (calls, nth) in [("connect", 6), ("connect", 7), ("connect", 8), ("?unlink,?unlinkat", 1)] {
         let old = all[0].read("setup/ca.key");
         assert!(!outlives(&all[0].rekey("0,1"), calls, nth));

@@ -1,4 +1,5 @@
-//! Root runs the commands on the directory of a service's user.
+//! Tests the setup commands when root runs them on a data directory that belongs to the service's
+//! user.
 
 use std::path::Path;
 use std::process::Command;

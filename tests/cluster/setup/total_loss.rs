@@ -1,4 +1,5 @@
-//! An encrypted target carries the users and settings to a new cluster.
+//! Tests recovery after the loss of all nodes. An encrypted backup target also stores the users and
+//! settings, so that a restore brings them to the new cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use super::{PATIENCE, SetupNode, done, founded, ran};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 
-/// A folder target and its key.
+/// A directory that serves as the backup target, and its encryption key.
 struct Offsite {
     scratch: tempfile::TempDir,
     url: String,
@@ -26,7 +27,8 @@ impl Offsite {
         Self { url: format!("file://{}/target", scratch.path().display()), scratch, key, recipient }
     }
 
-    /// A cluster with a row, foreign keys, a setting and the user `app`, whose login is returned.
+    /// Starts a node that backs up to this target, with a row, foreign keys, a setting and the user
+    /// `app`. Returns the node and that user's login.
     fn production(&self, query: &str) -> (SetupNode, String) {
         let node = plain();
         node.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
@@ -65,6 +67,7 @@ fn plain() -> SetupNode {
     node
 }
 
+/// Runs the client. Returns whether it succeeded, and all its output.
 fn attempt(node: &SetupNode, words: &[&str]) -> (bool, String) {
     let (code, out, err) = node.try_client(words);
     (code == Some(0), out + &err)
@@ -90,7 +93,7 @@ fn assert_all_is_back(node: &SetupNode, login: &str) {
     assert_eq!(node.client(&["backups", "targets"]), "");
 }
 
-/// The words of the command that the client has advised.
+/// Extracts the arguments of the command that the client recommended, beginning at `start`.
 fn advised<'a>(said: &'a str, start: &str) -> Vec<&'a str> {
     let line = said[said.find(start).expect(said)..].lines().next().unwrap();
     line.split(' ').map(|word| word.trim_matches('\'')).collect()
@@ -161,7 +164,7 @@ fn an_append_only_target_gets_a_file_for_each_change_and_serves_auto_restore() {
     assert_eq!(site.settings_files().len(), count);
     add_user(&old, "later");
     eventually("the change", PATIENCE, || (site.settings_files().len() > count).then_some(()));
-    // A lifecycle rule removes what is older than the newest backup.
+    // Simulate a lifecycle rule that deletes everything older than the newest backup.
     let expired = site.settings_files();
     old.client(&["backups", "now"]);
     drop(old);
@@ -200,7 +203,8 @@ fn a_clear_target_holds_no_settings_and_the_restore_says_so() {
     drop(site.production("label=clear"));
     assert_eq!(site.settings_files().len(), 0);
     assert!(site.restored(&plain(), &[]).contains("did not come back"));
-    // Nobody reads the warning of an unattended start.
+    // An unattended start must restore the foreign key setting, because nobody would read a
+    // warning.
     let rebuilt = diskless(&site, &[]);
     assert_eq!(rebuilt.client(&["status", "store.db_conf.fk_constraints"]), "true");
 }
@@ -217,7 +221,7 @@ fn a_restore_fails_if_its_user_may_load_the_rows_but_not_take_the_settings() {
     assert!(reads(&new, &login) && !has_app(&new));
 }
 
-/// Starts a box without a lasting disk, which backs up to the target and restores from it.
+/// Starts a host without a persistent disk, which backs up to the target and restores from it.
 fn spawn_diskless(site: &Offsite, query: &str, more: &[&str]) -> SetupNode {
     fs::create_dir_all(site.scratch.path().join("target")).unwrap();
     let backup = format!("{}?{}", site.url, site.encrypted());
@@ -272,7 +276,7 @@ fn auto_restore_never_serves_the_rows_without_their_settings() {
     drop(old);
     let first = site.settings_files();
     diskless(&site, &[]).client(&["backups", "sync"]);
-    // The second cluster has ended between its first backup and its settings.
+    // Simulate that the second cluster died after its first backup, before it stored its settings.
     let mut second = site.settings_files();
     second.retain(|it| !first.contains(it));
     fs::remove_file(&second[0]).unwrap();

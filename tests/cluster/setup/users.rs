@@ -1,4 +1,5 @@
-//! Commands for the users that `init` has made break neither `client.conf` nor `join`.
+//! Tests that changing or removing the users created by `init` breaks neither `client.conf` nor
+//! `join`.
 
 use std::fs;
 use std::process::Command;

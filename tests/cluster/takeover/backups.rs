@@ -1,4 +1,5 @@
-//! Backups and the archive on both sides of a takeover.
+//! Tests backups and the archive after a takeover, when the survivor and the old voter share a
+//! target but write diverging timelines.
 
 use std::fs;
 use std::thread::sleep;
@@ -11,7 +12,7 @@ use crate::client::program::RunOutput;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::eventually;
 
-/// Starts a voter and a replica that have the row `both`, and share a target.
+/// Starts a voter and a replica that have the row `both` and share a backup target.
 fn start(mut plan: Value) -> Cluster {
     let mut cluster = Cluster::prepare(Plan::default()).expect("proxies need no rights");
     plan["type"] = json!("file");
@@ -41,7 +42,7 @@ fn with_target(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     quorlite(cluster, number, &[words, &["--from", &config(cluster)]].concat())
 }
 
-/// The rows of the state that these options name.
+/// Restores the state that `options` select into a file and returns its rows, or `None` on failure.
 fn restored(cluster: &Cluster, number: usize, options: &[&str]) -> Option<Vec<String>> {
     let file = cluster.scratch().join("restored.db");
     fs::remove_file(&file).ok();
@@ -57,7 +58,7 @@ fn await_restored(cluster: &Cluster, number: usize, options: &[&str], rows: &[&s
     });
 }
 
-/// Inserts a row, waits until the archive has it, and returns its entry.
+/// Inserts a row, waits until the archive has it, and returns the index of its entry.
 fn archive(cluster: &Cluster, number: usize, name: &str) -> u64 {
     eventually("the archive has a copy", CONVERGE_MAX, || {
         let status = cluster.node(number).ask("/status");
@@ -139,7 +140,7 @@ fn moments_and_entries_are_found_on_both_sides_of_a_lagging_takeover() {
     with_target(&cluster, 2, &["revert", &shared, "--yes"]).expect();
     assert_eq!(cluster.node(2).rows(ALL), json!([["both"], ["new"], ["newest"]]));
 
-    // The old voter knows of no takeover, and goes on with its own timeline.
+    // The old voter does not know of the takeover, and continues its own timeline.
     cluster.node_mut(2).terminate();
     cluster.spawn(1);
     insert(&cluster, 1, "old");

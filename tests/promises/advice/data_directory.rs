@@ -1,4 +1,5 @@
-//! The commands that a refused start and `rescue` print bring the rows back.
+//! Tests that the commands which the server suggests when it refuses a damaged data directory, and
+//! those which `quorlited rescue` prints, recover the rows.
 
 use std::fs;
 
@@ -9,7 +10,8 @@ use crate::promises::terminal::enter;
 use crate::support::corrupt;
 use crate::support::server::{Options, Server, run};
 
-/// Runs a line in a shell whose client talks to `server`.
+/// Runs `line` in a shell whose client connects to `server`, and asserts that it succeeds. A
+/// partial rescue counts as success.
 fn run_as_printed(server: &Server, line: &str) {
     let ran = enter(server, line);
     let has_saved_a_part = line.starts_with("quorlited rescue") && ran.status == Some(3);

@@ -1,4 +1,5 @@
-//! The warning about a dump's pragma names a command that turns foreign keys on again.
+//! Tests that the warning about a dump's `PRAGMA foreign_keys=OFF` suggests a command that turns
+//! foreign keys on again.
 
 use super::message::advised;
 use crate::client::program::quorlite;

@@ -1,4 +1,6 @@
-//! The command in the warning about a kept copy, or about an undo, brings the rows back.
+//! Tests advice about writes that the cluster no longer has. When a cluster was rolled back to a
+//! disk image, the next backup keeps the older file and prints a warning. `undo` likewise warns
+//! about the writes that it discards. The command in each warning must recover those rows.
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -8,17 +10,19 @@ use crate::promises::images::{self, LOST, WITH_KEEP, ahead_of_its_image, cron, s
 use crate::promises::terminal::{enter, output, shell};
 use crate::support::server::Server;
 
+/// Runs the backup command `line` before and after a rollback of the cluster, follows the advice
+/// that it prints, and checks that the lost row is back.
 fn trial(line: &str) {
     let mut server = ahead_of_its_image(Server::fresh());
     enter(&server, "quorlite -q keygen -o key >recipient").expect();
     cron(&server, line);
     set_back(&mut server, 5);
     let said = cron(&server, line);
-    // This cluster has no target to list.
+    // Skip `quorlite backups`, because this cluster has no target to list.
     for command in
         said.split('`').skip(1).step_by(2).filter(|it| !it.starts_with("quorlite backups"))
     {
-        // The reader has none of cron's variables.
+        // The user who reads the warning does not have the environment variables of the cron job.
         let command = command.replace("--identity FILE", "--identity key");
         output(&mut shell(server.scratch(), &command)).expect();
     }
@@ -63,7 +67,8 @@ fn client_backups_with_an_image_from_within_a_term() {
     server.signal(Signal::CONT);
     server.execute(&["INSERT INTO t VALUES('lost')"]);
     enter(&server, "quorlite backups sync && mv nas away").expect();
-    // A single node would take the lost writes from its archive.
+    // A single node would recover the lost writes from its archive, which is why the target was
+    // moved away.
     set_back(&mut server, 2);
     let said =
         enter(&server, "rm -rf nas; mv away nas; quorlite backups now; quorlite backups").expect();

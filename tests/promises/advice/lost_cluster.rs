@@ -1,4 +1,5 @@
-//! After a total loss, `history` and `--at` lead to the archive of the lost cluster.
+//! Tests that after the total loss of a cluster, `history` and `--at` on the new cluster lead the
+//! user to the archive of the lost one.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use crate::support::server::{Options, Server};
 
 const HISTORY: &str = "quorlite history --grep delete";
 
-/// Returns the target of a cluster that has deleted its row `a`, and a time before the deletion.
+/// Creates a cluster that deletes its row `a` and is then lost. Returns its backup site, and a time
+/// before the deletion.
 fn lose_cluster() -> (Site, String) {
     let site = Site::new("");
     let mut lost = site.found("a");
@@ -25,7 +27,9 @@ fn lose_cluster() -> (Site, String) {
     (site, format!("{time:.3}"))
 }
 
-/// `prefix` sets the environment. The user fills in the URL only if the client cannot know it.
+/// Asserts that the advice leads to the lost writes. `prefix` sets environment variables for each
+/// command. The advice may leave the target's URL for the user to fill in only if `knows_url` is
+/// false.
 fn assert_finds_lost_writes(
     server: &Server,
     (site, time): &(Site, String),
@@ -80,7 +84,8 @@ fn client_history_of_a_restored_cluster() {
         assert_finds_lost_writes(&server, lost, "", has_target);
         assert_finds_lost_writes(&server, lost, &with_variable(site), true);
         assert!(!enter(&server, "quorlite history -n 1").stderr.contains("quorlite history"));
-        // Finding the old timeline must not let a restore overwrite the new cluster unasked.
+        // Finding the old timeline must not let a restore overwrite the new cluster without an
+        // explicit choice.
         let restore = enter(&server, &format!("quorlite restore -y --at {}", lost.1));
         assert_ne!(restore.status, Some(0), "{restore:?}");
         assert_eq!(server.value(ROWS), "b");

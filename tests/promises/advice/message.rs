@@ -1,6 +1,7 @@
-//! Finds the commands in a message, as a reader does.
+//! Extracts the suggested `quorlite` and `quorlited` commands from a message, as a human reader
+//! would.
 
-/// A command that stands in a sentence without quotes ends before one of these words.
+/// An unquoted command within a sentence ends before any of these words.
 const PROSE: [&str; 35] = [
     "adds", "and", "brings", "can", "changes", "explains", "for", "gets", "goes", "if", "into",
     "lists", "makes", "numbers", "on", "or", "prints", "puts", "runs", "says", "sets", "shows",
@@ -8,7 +9,7 @@ const PROSE: [&str; 35] = [
     "then", "in",
 ];
 
-/// Each command, with the text before it.
+/// Returns each command in `text` as a pair of the preceding text and the command.
 pub(in crate::promises) fn commands(text: &str) -> Vec<(&str, &str)> {
     let mut found = Vec::new();
     for (at, name) in text.match_indices("quorlite") {
@@ -23,6 +24,8 @@ pub(in crate::promises) fn commands(text: &str) -> Vec<(&str, &str)> {
     found
 }
 
+/// Returns the length of the command at the start of `text`. `before` is the character that
+/// precedes it.
 fn length(text: &str, before: Option<char>) -> usize {
     if let Some(quote @ ('`' | '"' | '\'')) = before {
         return text.find(quote).unwrap_or(text.len());

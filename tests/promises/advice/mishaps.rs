@@ -1,4 +1,5 @@
-//! The commands that are advised after the loss of a page or a box bring the node back, with its rows.
+//! Tests that the commands which are suggested after the loss of a page, a node or a backup disk
+//! restore the service, with all rows.
 
 use std::fs;
 
@@ -10,7 +11,7 @@ use crate::promises::terminal::enter;
 use crate::support::server::{Options, START_MAX, Server};
 use crate::support::{corrupt, eventually};
 
-/// What the user sees of a command, or of `METHOD /path`.
+/// Returns what the user sees from `entry_point`, which is a command line or `METHOD /path`.
 fn message(server: &Server, entrance: &str) -> String {
     match entrance.split_once(" /") {
         Some((method, path)) => {
@@ -37,7 +38,7 @@ fn with_lost_page(back_up: &str) -> Server {
     server.execute(&["INSERT INTO later VALUES('later')"]);
     server.terminate(Signal::TERM);
     let database = corrupt::database_in(server.directory());
-    // Its old frames would give the page back.
+    // Remove the WAL, because its old frames would supply an intact version of the page.
     fs::remove_file(quorlite::db::wal::path_of(&database)).ok();
     corrupt::flip_text(&database, "the row");
     server.spawn();
@@ -65,7 +66,7 @@ fn lost_voter(entrance: &str) {
     let replica = Options::default().flags(&flags).start();
     enter(&replica, "quorlite ready --sync --wait 1m").expect();
     voter.kill9();
-    // A user at a terminal confirms.
+    // A user at a terminal would confirm the prompt, so add `--yes`.
     let takeover = await_advice(&replica, "quorlite doctor", "quorlite takeover") + " --yes";
     let said = eventually("the takeover", START_MAX, || {
         Some(enter(&replica, &takeover)).filter(|ran| ran.status == Some(0))

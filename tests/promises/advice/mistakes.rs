@@ -1,4 +1,4 @@
-//! The commands that are advised after a mistake in SQL get the rows back.
+//! Tests that the commands which are suggested after a mistaken SQL statement recover the rows.
 
 use serde_json::json;
 
@@ -16,7 +16,7 @@ fn shop() -> Server {
     server
 }
 
-/// Writes as an application does, and returns the entry.
+/// Writes through the HTTP API, as an application does, and returns the entry.
 fn write(server: &Server, sql: &str) -> String {
     server.post("/db/execute?raft_index", &json!([sql])).json()["raft_index"].to_string()
 }
@@ -25,7 +25,8 @@ fn assert_rows(server: &Server, rows: &str) {
     assert_eq!(server.value("SELECT concat(group_concat(v)) FROM [Order Details]"), rows);
 }
 
-/// The old row 1 cannot come back, and row 2 can. `revert` follows the advice of its refusal.
+/// Drops a table and creates it again with a new row 1, so that only the old row 2 can be restored.
+/// `revert` must try to revert the given entry, and follow the advice in the refusal.
 fn table_was_created_again(revert: impl Fn(&Server, &str)) {
     let server = shop();
     server.execute(&["INSERT INTO [Order Details] VALUES(2, 'b')"]);

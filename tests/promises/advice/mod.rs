@@ -1,4 +1,5 @@
-//! Promise 7: each printed command works as printed, and ends the problem that it was printed for.
+//! Promise 7: every command that Quorlite suggests in a message (its *advice*) works exactly as
+//! printed, and solves the problem for which it was suggested.
 
 mod data_directory;
 mod foreign_keys;

@@ -1,4 +1,5 @@
-//! The main job: all disks of a cluster are put back from old images, and no row is lost.
+//! An end-to-end test of the advice: all disks of a cluster are rolled back to old images, and by
+//! following the printed commands the user loses no row.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +13,8 @@ use crate::support::database;
 
 const ROWS: &str = "SELECT v FROM t ORDER BY v";
 
-/// No variable names the cluster or the target, so each printed command must be complete.
+/// Runs `line` in a shell and asserts that it succeeds. No environment variable specifies the
+/// cluster or the target, so each printed command must be complete.
 fn run(cluster: &Cluster, line: &str) -> RunOutput {
     let ran = output(&mut shell(cluster.scratch(), line));
     assert_eq!(ran.status, Some(0), "{line}: {ran:?}");

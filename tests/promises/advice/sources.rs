@@ -1,6 +1,9 @@
-//! Gives each command in the texts of the source to the real program, which must accept its words.
+//! Finds every `quorlite` and `quorlited` command in the string literals of the source, and runs it
+//! with the real program, which must accept its arguments. This catches messages that suggest a
+//! misspelt or outdated command.
 //!
-//! The examples of the help name hosts and paths, so a unit test of `client::help` only parses them.
+//! The examples in the help text contain hosts and paths, so they are not run here. A unit test in
+//! `client::help` parses them instead.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,7 +19,8 @@ use crate::promises::terminal::shell;
 use crate::support::server::START_MAX;
 use crate::support::{database, eventually};
 
-/// What a user or the program fills in. Any other `{}` becomes 1.
+/// Sample values for the placeholders that a user or the program fills in. Any other `{}`
+/// becomes 1.
 const SAMPLES: [(&str, &str); 13] = [
     ("--from {}", "--from URL"),
     ("--from FILE", "--from URL"),
@@ -33,7 +37,8 @@ const SAMPLES: [(&str, &str); 13] = [
     ("{}", "1"),
 ];
 
-/// Texts that begin with a program's name and are no command: versions, and a label for a key.
+/// Strings that begin with a program's name but are not commands: version lines, and a label for a
+/// key.
 const NO_COMMANDS: [&str; 3] =
     ["quorlited {VERSION}", "quorlited {} {} {} sqlite{}", "quorlite lan 1"];
 
@@ -44,7 +49,8 @@ fn source_files(folder: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|it| it == "rs" || it == "js")).collect()
 }
 
-/// The string literals that name a program, and whether each one is the line of an `advice!`.
+/// Returns the string literals that mention a program, each with whether it is the format string of
+/// an `advice!` call.
 fn literals(source: &str) -> Vec<(String, bool)> {
     let source = source.split("\nmod tests {").next().unwrap();
     let (mut found, mut at) = (Vec::new(), 0);
@@ -88,7 +94,8 @@ struct SourceCommand {
     file: PathBuf,
     line: String,
     is_advice: bool,
-    /// The sentence only names a command, as in "the rows that quorlite restore loads".
+    /// Whether the sentence only mentions a command by name, as in "the rows that quorlite restore
+    /// loads".
     is_name: bool,
 }
 
@@ -116,9 +123,10 @@ fn commands_in_source() -> Vec<SourceCommand> {
     found
 }
 
-/// Runs a command in an empty folder, until it ends or asks a node. Returns a usage error.
+/// Runs a command in an empty directory, until it exits or connects to a node. Returns its message
+/// if it fails with a usage error.
 fn refusal(line: &str) -> Option<String> {
-    // The settings file stands in for the node whose address the program fills in.
+    // Drop the address that the program would fill in. The settings file supplies a socket instead.
     let line = line.replace(" -H {}", "");
     assert!(!line.contains(" -H ") && !line.contains('/'), "{line} names a host or a path");
     let folder = tempfile::tempdir().unwrap();
@@ -153,7 +161,8 @@ fn the_programs_accept_each_command() {
     let help = crate::support::server::run(&["-h"]).2;
     let (mut lines, mut wrong) = (BTreeMap::new(), Vec::new());
     for SourceCommand { file, line, is_name, .. } in commands_in_source() {
-        // The server takes a lone word for its data directory.
+        // The server would treat an unknown single word as its data directory, so check the help
+        // text instead of running the command.
         if line.strip_prefix("quorlited ").is_some_and(|it| it.chars().all(char::is_lowercase)) {
             if !is_name || !help.contains(&format!("  {line} ")) {
                 wrong.push(format!("{}: {line}", file.display()));

@@ -1,4 +1,5 @@
-//! The commands that are printed when a target is added, changed or removed work as printed.
+//! Tests that the commands which are suggested when a backup target is added, changed or removed
+//! work as printed.
 
 use std::fs;
 
@@ -9,7 +10,8 @@ use crate::backups::test_target::await_backup;
 use crate::promises::terminal::{enter, output, shell};
 use crate::support::server::Server;
 
-/// A node with a row, a key, and a file of one target with `more` fields.
+/// Starts a node with one row, and writes a key and the configuration file of a target with the
+/// extra fields `more`. Returns the node and that configuration.
 fn node_with(more: Value) -> (Server, Value) {
     let (node, mut target) = (Server::fresh(), more);
     node.execute(&["CREATE TABLE t AS SELECT 'kept' AS v"]);
@@ -29,7 +31,8 @@ fn restores_a_lost_cluster(operand: &str, more: Value) {
     assert_eq!(new.value("SELECT v FROM t"), "kept");
 }
 
-/// `add` returns what the user is told of an append-only target.
+/// Checks the suggested `prune` command. `add` must add the append-only target, and return the
+/// message that the user sees.
 fn prunes(add: fn(&mut Server, Value) -> String) {
     let (mut node, target) =
         node_with(json!({ "interval": "100ms", "keep": 1, "append_only": true }));
@@ -50,7 +53,8 @@ fn with_file(node: &mut Server) -> &Server {
     node
 }
 
-/// `remove` returns what the user is told of a wrong label.
+/// Checks the command that is suggested for listing the targets. `remove` must try to remove an
+/// unknown target, and return the message that the user sees.
 fn lists_the_labels(remove: fn(&Server) -> String) {
     let (node, _) = node_with(json!({ "interval": "1h", "label": "usb" }));
     enter(&node, "quorlite backups add my*.json").expect();

@@ -1,4 +1,7 @@
-//! Makes each call of `calls.txt` on a node in use, and compares all of its state before and after.
+//! Makes each call in `calls.txt` on a node that has data, users and settings, and compares the
+//! node's whole state before and after. The state is divided into parts (each table, the schema,
+//! the users, each of the user's files, and so on), and exactly the parts that the call's line
+//! lists must change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,14 +26,15 @@ const SET_UP: &str = "set -e; mkdir work nas usb; cd work
     quorlite settings set past-keep 48h
     quorlite backups add --force \"file://$HOME/nas\"";
 
-/// Each call of a section, with the parts that it is aimed at.
+/// Returns each call in a section of `calls.txt`, with the parts of the state that it should
+/// change.
 fn section(name: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let (_, rest) = CALLS.split_once(&format!("[{name}]\n")).unwrap();
     let lines = rest.lines().take_while(|line| !line.is_empty());
     lines.map(|line| line.split_once(" => ").unwrap_or((line, "")))
 }
 
-/// The entrances that have a call.
+/// The entry points that have a call in `calls.txt`.
 pub(in crate::promises) fn entrances() -> impl Iterator<Item = String> {
     let lines = CALLS.lines().filter(|line| !line.starts_with(['#', '[']));
     let named = lines.map(|line| line.split([' ', '?']).take(2).collect::<Vec<_>>().join(" "));
@@ -39,7 +43,7 @@ pub(in crate::promises) fn entrances() -> impl Iterator<Item = String> {
 
 struct NodeInUse {
     server: Server,
-    /// The user's folder.
+    /// The user's working directory.
     work: PathBuf,
 }
 
@@ -50,7 +54,7 @@ impl NodeInUse {
         Self { work: server.scratch().join("work"), server }
     }
 
-    /// The lines that describe each part.
+    /// Returns each part of the state by its name, as a set of lines that describe it.
     fn state(&self) -> BTreeMap<String, BTreeSet<String>> {
         let mut state = BTreeMap::<_, BTreeSet<_>>::new();
         let mut add = |part: &str, line: String| {
@@ -80,7 +84,7 @@ impl NodeInUse {
         state
     }
 
-    /// Makes the call, and returns the message of a failure.
+    /// Makes the call. Returns the error message if it fails.
     fn call(&self, call: &str) -> Option<String> {
         let (kind, rest) = call.split_once(' ').unwrap();
         let line = match kind {
@@ -101,7 +105,8 @@ impl NodeInUse {
         (ran.status != Some(0)).then(|| format!("{ran:?}"))
     }
 
-    /// Says what is wrong with the effect of a call.
+    /// Makes the call. Returns a description of the problem if it fails, or if the parts that it
+    /// changes are not exactly those in `aim`.
     fn fault_of(&self, call: &str, aim: &str) -> Option<String> {
         let insert = json!(["INSERT INTO t(v) VALUES(random())"]);
         let entry = eventually("a leader takes a write", START_MAX, || {

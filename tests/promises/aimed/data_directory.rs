@@ -1,4 +1,4 @@
-//! The commands that read a data directory change nothing in it.
+//! Tests that the server's commands that read a data directory change nothing in it.
 
 use crate::promises::crashed_node::{COUNT, crashed, erase_end_of_log, files_in, rescue, text};
 use crate::support::server::{Server, run};

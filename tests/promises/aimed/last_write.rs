@@ -1,4 +1,5 @@
-//! `revert last` takes back the caller's write, or none.
+//! Tests that `revert last` reverts the caller's own last write or nothing, and never the write of
+//! another program, such as a cron job or a background job of the same script.
 
 use serde_json::json;
 
@@ -23,7 +24,7 @@ fn shop() -> Server {
     server
 }
 
-/// Runs a script in a session of its own, as cron, `ssh` and `docker exec` do.
+/// Runs a script in a new Unix session, as cron, `ssh` and `docker exec` do.
 fn session(server: &Server, script: &str) -> RunOutput {
     std::fs::write(server.scratch().join("script"), script).unwrap();
     enter(server, "setsid -w env --default-signal bash -e script")
@@ -35,7 +36,7 @@ fn assert_rows(server: &Server, customers: u64, readings: u64) {
     assert_eq!(server.value(counts), format!("{customers}/{readings}"), "customers and readings");
 }
 
-/// Runs the command that a refusal lists below the mistake.
+/// Runs the `revert` command that the refusal lists below the mistaken `DELETE`.
 #[track_caller]
 fn follow_the_list(server: &Server, refused: &RunOutput) {
     assert_eq!(refused.status, Some(1), "{refused:?}");
@@ -78,7 +79,7 @@ fn client_revert_through_wrappers_beside_a_cron_job_of_the_same_user() {
     server.change_flags(&["-auth", file.to_str().unwrap()]);
     server.start();
     server.execute(&SETUP);
-    // Like the real one, this sudo gives its command a new session.
+    // Like the real `sudo`, this stand-in runs its command in a new session.
     let sudo = r#"printf '#!/bin/sh\nsetsid -w "$@"\nexit $?\n' >sudo; chmod +x sudo"#;
     enter(&server, sudo).expect();
     let wrappers = ["% | cat", "x=$(%)", "timeout 99 %", "sh -c \"%; exit\"", "./sudo %"];
@@ -97,7 +98,7 @@ fn client_revert_beside_a_job_of_the_same_script() {
     let ended = format!("(cat go; {READING}; :) & {MISTAKE}; : >go; wait; {REVERT}");
     session(&server, &ended).expect();
     assert_rows(&server, 2, 1);
-    // Nothing tells this job that it is one.
+    // This job has no way to detect that it runs in the background.
     let job = format!("timeout 99 sh -c \"cat go; {READING}; : >wrote; cat go\" &");
     let running = format!("trap ': >go' EXIT; : >go; cat wrote; {REVERT}");
     session(&server, &format!("{job} {MISTAKE}; {running}")).expect();
@@ -203,7 +204,8 @@ fn client_revert_of_a_command_with_several_writes() {
     }
 }
 
-/// A command that pipes each statement into one client, and has a logger write after each.
+/// Returns a command line that pipes the statements into one client, and lets a logger write after
+/// each of them.
 fn interleaved(statements: &[&str]) -> String {
     let step = |sql: &&str| {
         // The history omits the values of a statement that has matched no row.

@@ -1,4 +1,5 @@
-//! The commands that set up, secure or recover a node leave its rows, users and settings alone.
+//! Tests that the commands which set up, secure or recover a node do not change its rows, users or
+//! settings.
 
 use std::fs;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ fn await_state(server: &Server) -> String {
     })
 }
 
-/// `order` tries a takeover or a rejoin, and returns whether the node has accepted it.
+/// Checks that a takeover, and a rejoin if `rejoins` is set, keep the state. `request` must request
+/// the named operation, and return whether the node accepted it.
 fn fail_over(order: impl Fn(&Server, &str) -> bool, rejoins: bool) {
     let mut voter = Options::default().flags(&["-node-id=1"]).start();
     enter(&voter, SET_UP).expect();
@@ -57,7 +59,7 @@ fn addresses(server: &Server) -> String {
     format!("-http-addr {} -raft-addr {}", server.http(), server.raft())
 }
 
-/// Runs a line on a box of `init`.
+/// Runs `line` with the client configuration that `quorlited init` or `join` wrote for `server`.
 fn on_box(server: &Server, line: &str) -> String {
     let settings = server.directory().join("client.conf");
     output(shell(server.scratch(), line).env("QUORLITE_CONFIG", settings)).expect()

@@ -1,5 +1,6 @@
-//! SQL changes the rows that it names. A dump leaves the cluster's foreign keys on, or says that it
-//! does not. What only reads changes nothing, and needs no permission to write.
+//! Tests the entry points that run SQL. Loading a dump must leave the cluster's foreign keys on, or
+//! warn that it has turned them off. An entry point that only reads must change nothing, and must
+//! not need permission to write.
 
 use std::fs;
 
@@ -9,7 +10,8 @@ use crate::client::program::{RunOutput, quorlite};
 use crate::support::hrana::execute;
 use crate::support::server::{Options, Server};
 
-/// A dump of `sqlite3`. It needs its pragma, because the child comes before its parent.
+/// A dump as `sqlite3` writes it. It needs its pragma, because the child row comes before its
+/// parent.
 const DUMP: [&str; 7] = [
     "PRAGMA foreign_keys=OFF;",
     "BEGIN TRANSACTION;",
@@ -41,7 +43,8 @@ fn with_keys() -> Server {
     server
 }
 
-/// Another client must not store an orphan, unless the sender `is_told`.
+/// Asserts that the existing row is unchanged, and that foreign keys are off exactly if the sender
+/// `was_warned`.
 fn assert_rest_is_kept(server: &Server, is_told: bool) {
     assert_eq!(server.query("SELECT id FROM p"), json!([[4711]]));
     let orphan = server.post("/db/execute", &json!(["INSERT INTO c VALUES(7)"]));
@@ -83,7 +86,8 @@ fn in_url(path: &str, sql: &str) -> String {
     format!("{path}?q={}", sql.replace(' ', "+").replace('=', "%3D"))
 }
 
-/// A user with only `query` gets what an administrator gets, and changes nothing.
+/// Asserts that a user with only the `query` permission gets the same results as an administrator,
+/// and can change nothing.
 fn reader_reads(arguments: &[&str], more: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.json");

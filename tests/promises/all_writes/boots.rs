@@ -1,4 +1,5 @@
-//! A box without a lasting disk restores at each boot.
+//! Tests a host without a persistent disk, which restores from its target at every boot and so
+//! starts a new timeline each time.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -43,7 +44,7 @@ fn server_start_with_a_late_write_in_a_closed_log() {
     for row in ["b", "c"] {
         store(&site.boot("").start(), row);
     }
-    // Without a sync, only the new log file tells of it.
+    // Without a sync, only the new archive log file shows that this write exists.
     insert(&first, "late");
     eventually("it is archived", WAIT_MAX, || site.restore("").err());
     drop(first);

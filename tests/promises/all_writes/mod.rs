@@ -1,4 +1,5 @@
-//! Promise 4: a restore gives all writes that the target holds, or asks.
+//! Promise 4: a restore returns all writes that the target holds, or asks the user to choose
+//! between diverged timelines.
 
 mod boots;
 mod takeovers;

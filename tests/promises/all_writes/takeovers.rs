@@ -1,9 +1,11 @@
-//! A takeover gives up no write that its node has missed.
+//! Tests that after a takeover (a manual failover to a surviving node), a restore does not silently
+//! drop writes that the surviving node had missed.
 
 use crate::promises::site::{ROWS, SYNC, Site};
 use crate::promises::terminal::enter;
 
-/// `rows` returns what an entrance has read, or its refusal.
+/// Runs the scenario with and without a new write after the takeover. `rows` must return what an
+/// entry point reads from the target, or its error message.
 fn trial(rows: impl Fn(&Site) -> String) {
     for (own, expected) in [(&[][..], "missed"), (&["workshop"], "Choose a timeline")] {
         let site = Site::new("");

@@ -1,4 +1,5 @@
-//! A node with one row, whose value a flipped bit changes without breaking the database.
+//! A fixture for these tests: a node with one row, an account balance. Flipping one bit changes the
+//! balance but leaves a valid database, so only a checksum can detect the damage.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use crate::support::corrupt;
 use crate::support::server::Server;
 
 pub(super) const SAVED: &str = "balance 1000";
-/// What [`rot`] makes of it.
+/// The value after [`corrupt_value`] has flipped a bit.
 pub(super) const ROTTEN: &str = "balance 1001";
 /// The value after [`spend`].
 pub(super) const SPENT: &str = "empty";
@@ -24,7 +25,7 @@ pub(super) fn open() -> Server {
     server
 }
 
-/// Returns the entry of the write.
+/// Overwrites the balance, and returns the entry of that write.
 pub(super) fn spend(server: &Server) -> u64 {
     let update = json!([format!("UPDATE t SET v = '{SPENT}'")]);
     server.post("/db/execute?raft_index", &update).json()["raft_index"].as_u64().expect("an entry")
@@ -34,7 +35,7 @@ pub(super) fn rot(path: &Path) {
     assert!(corrupt::flip_text(path, SAVED) > 0, "{path:?} holds the value");
 }
 
-/// The files of a folder that hold the value. There is at least one.
+/// Returns the files in `dir` that contain the saved value, and asserts that there is at least one.
 pub(super) fn holders(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).expect("it is a folder").flatten().map(|entry| entry.path());
     let found: Vec<_> =
@@ -43,13 +44,13 @@ pub(super) fn holders(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Runs the client. In `line`, the input follows ` < `.
+/// Runs the client with the arguments in `line`. Any text after ` < ` is its standard input.
 pub(super) fn run(server: &Server, line: &str) -> RunOutput {
     let (words, input) = line.split_once(" < ").unwrap_or((line, ""));
     quorlite(server, &words.split(' ').collect::<Vec<_>>()).input(format!("{input}\n")).run()
 }
 
-/// Writes `target.json` for the backups `app.db` in `folder`. Returns its path.
+/// Writes `target.json`, which configures backups named `app.db` in `dir`. Returns its path.
 pub(super) fn write_target(server: &Server, folder: &Path, mut fields: Value) -> String {
     fields["type"] = json!("file");
     fields["sub"] = json!({"dir": folder, "name": "app.db"});
@@ -58,7 +59,8 @@ pub(super) fn write_target(server: &Server, folder: &Path, mut fields: Value) ->
     path.display().to_string()
 }
 
-/// Gives the cluster a target with a log. Returns its folder, which then has a backup.
+/// Adds a target with an archive to the cluster. Returns its directory, which then contains a
+/// backup.
 pub(super) fn add_target(server: &Server, compress: &str) -> PathBuf {
     let folder = server.scratch().join("target");
     fs::create_dir(&folder).expect("a folder can be made");

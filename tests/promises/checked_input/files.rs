@@ -1,4 +1,4 @@
-//! The entrances that take a file on the client's machine.
+//! Tests the entry points that read a file on the client's machine.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -19,7 +19,7 @@ fn try_both(server: &Server, line: &str) {
     run(server, line).expect();
 }
 
-/// A node that has lost its table after the command `backup`.
+/// Returns a node that ran the client command `backup` and then lost its table.
 fn after_loss(backup: &str) -> Server {
     let server = account::open();
     run(&server, backup).expect();
@@ -31,7 +31,8 @@ fn refuses_changed(backup: &str, line: &str) {
     try_both(&after_loss(backup), line);
 }
 
-/// The last transaction is only in the WAL, so the file alone is a sound but older database.
+/// `line` must refuse a database that an application still has open. Its last transaction is only
+/// in the WAL, so the file alone is a valid but older database.
 fn refuses_unclosed(line: &str) {
     let (server, sql) = (account::open(), "PRAGMA journal_mode=WAL; CREATE TABLE t(v)");
     let path = server.scratch().join("app.db");
@@ -44,7 +45,8 @@ fn refuses_unclosed(line: &str) {
     run(&server, line).expect();
 }
 
-/// A new cluster that was loaded by `line` must continue the old one's timeline at its target.
+/// A new cluster that was loaded by `line` must continue the old cluster's timeline at their
+/// target.
 fn passes_on_ancestry(line: &str) {
     let (mut old, new) = (account::open(), Server::fresh());
     account::add_target(&old, "gzip");
@@ -63,7 +65,7 @@ fn passes_on_ancestry(line: &str) {
     assert!(latest.contains(SPENT), "{latest}");
 }
 
-/// An edited dump runs, but not in silence.
+/// `line` must run a dump that was edited, but print a warning.
 fn warns_of_edit(line: &str) {
     let server = after_loss("dump -o app.sql");
     for value in [SAVED, ROTTEN] {
@@ -76,7 +78,8 @@ fn warns_of_edit(line: &str) {
     }
 }
 
-/// `line` updates `app.db` by the pages that differ, and must not keep a flipped bit.
+/// `line` updates `app.db` by transferring the pages that differ, and must repair a flipped bit in
+/// it.
 fn mends_base(line: &str) {
     let server = account::open();
     let path = server.scratch().join("app.db");

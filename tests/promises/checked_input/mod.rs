@@ -1,4 +1,5 @@
-//! Promise 2: what is loaded has been checked.
+//! Promise 2: everything that is loaded into a database has been checked first, so that a damaged
+//! or incomplete input is refused or reported.
 
 mod account;
 mod files;

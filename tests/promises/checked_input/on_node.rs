@@ -1,4 +1,6 @@
-//! The entrances at which a node has only the bytes themselves, and its own checksums.
+//! Tests the entry points at which a node receives data without a sidecar (the file that describes
+//! a backup), so that it can rely only on checksums within the data and on those that it keeps
+//! itself.
 
 use std::fs;
 use std::io::{Cursor, Read as _};
@@ -17,7 +19,8 @@ use crate::support::{corrupt, database};
 
 const PAGE_BYTES: usize = 4096;
 
-/// Overwrites the value, and returns a body that has the old one as plain text.
+/// Overwrites the account's value, and returns an upload body that contains the old value as plain
+/// text.
 type Pack = fn(&Server) -> Vec<u8>;
 
 fn gzip(server: &Server) -> Vec<u8> {
@@ -37,7 +40,8 @@ fn patch(server: &Server) -> Vec<u8> {
 }
 
 fn scheduled_zstd(server: &Server) -> Vec<u8> {
-    // zstd leaves the bytes that it cannot shorten as they are.
+    // zstd stores incompressible bytes unchanged, so the noise keeps the value readable in the
+    // backup.
     server.execute(&["CREATE TABLE noise AS SELECT randomblob(60000)"]);
     let folder = account::add_target(server, "zstd");
     let body = fs::read(&holders(&folder)[0]).expect("it can be read");
@@ -71,7 +75,8 @@ fn undo(succeeds: fn(&Server) -> bool) {
     }
 }
 
-/// `heals` offers the node a page of `app.db`. Only a flipped bit in that page may stop it.
+/// `heals` must offer the node a page of `app.db`, and return whether the node accepted it. Only a
+/// flipped bit in that very page may prevent the repair.
 fn repair(heals: fn(&Server) -> bool) {
     let (mut server, other) = (account::open(), "another page");
     server.execute(&[&format!("CREATE TABLE u AS SELECT '{other}' v")]);

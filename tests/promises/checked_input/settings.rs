@@ -1,4 +1,5 @@
-//! The users that an encrypted target holds are loaded only if their file is sound.
+//! Tests that the users which are stored at an encrypted target are restored only if their file is
+//! intact.
 
 use crate::promises::advice::message::advised;
 use crate::promises::terminal::enter;

@@ -1,4 +1,5 @@
-//! The entrances that read a target or the local past.
+//! Tests the entry points that read a backup target or the node's undo log (its local record of
+//! earlier states).
 
 use std::path::PathBuf;
 
@@ -7,7 +8,8 @@ use serde_json::json;
 use super::account::{self, READ, ROTTEN, SAVED, SPENT, holders, rot, run, spend};
 use crate::support::server::{Options, Server};
 
-/// Stores the value and then overwrites it. Returns the folder, and the entry of that write.
+/// Stores the account's value somewhere, and then overwrites it in the database. Returns the
+/// directory with the stored value, and the entry of the overwrite.
 type Store = fn(&mut Server) -> (PathBuf, u64);
 
 fn archive(server: &mut Server) -> (PathBuf, u64) {
@@ -17,7 +19,8 @@ fn archive(server: &mut Server) -> (PathBuf, u64) {
     stored
 }
 
-/// No leader is left that could replace a changed backup.
+/// Like `archive`, but then removes the target from the cluster, so that no leader can replace a
+/// corrupted backup.
 fn left_archive(server: &mut Server) -> (PathBuf, u64) {
     let stored = archive(server);
     run(server, "backups remove 1").expect();
@@ -25,7 +28,7 @@ fn left_archive(server: &mut Server) -> (PathBuf, u64) {
     stored
 }
 
-/// A backup of the client, with a sidecar and without a catalogue.
+/// Stores a backup made by the client, which has a sidecar (`app.db.json`) but no catalogue.
 fn cron_folder(server: &mut Server) -> (PathBuf, u64) {
     run(server, "backup app.db").expect();
     account::write_target(server, server.scratch(), json!({}));
@@ -39,7 +42,8 @@ fn local_past(server: &mut Server) -> (PathBuf, u64) {
     (server.directory().join("past"), entry)
 }
 
-/// `succeeds` must do so unless a bit is flipped. A node remembers damage, so each case has one.
+/// Asserts that `succeeds` returns `true` for intact data, and `false` after a bit has been
+/// flipped. Each case gets a new node, because a node remembers damage.
 fn trial(store: Store, succeeds: impl Fn(&Server, &str) -> bool) {
     let mut server = account::open();
     let (_, entry) = store(&mut server);

@@ -1,4 +1,5 @@
-//! A node on a small disk, after a mistake that only its local past can take back.
+//! A fixture for tests of disk space: a node on a small disk, after a mistake that can be reverted
+//! only from its undo log (its local record of earlier states).
 
 use serde_json::json;
 
@@ -16,7 +17,8 @@ pub(super) struct CrowdedNode {
 }
 
 impl CrowdedNode {
-    /// The table has `rows` of 100 kB, and the disk has `megabytes`.
+    /// Starts a node with `rows` rows of 100 kB on a disk of `megabytes`, and overwrites all rows
+    /// by mistake. Returns `None` if the test cannot mount a disk.
     pub(super) fn start(rows: u32, megabytes: u32) -> Option<Self> {
         let disk = Disk::mount(megabytes)?;
         let server = on_disk(&disk).start();
@@ -38,28 +40,31 @@ pub(super) fn fill_table(server: &Server, rows: u32) {
     write(server, &format!("INSERT INTO t {values}"));
 }
 
-/// Returns the entry. The past must keep it.
+/// Runs `sql`, asserts that the undo log has recorded it, and returns its entry.
 pub(super) fn write(server: &Server, sql: &str) -> u64 {
     let reply = server.post("/db/execute?raft_index&fail", &json!([sql]));
     assert_eq!(reply.header("X-QUORLITE-PAST-LOST"), "", "{sql}");
     reply.json()["raft_index"].as_u64().unwrap_or_else(|| panic!("{sql}: {}", reply.text()))
 }
 
+/// The oldest entry whose state the undo log can reconstruct.
 pub(super) fn oldest(server: &Server) -> u64 {
     server.get("/status?key=store.local_past.oldest_entry").json().as_u64().expect("a past")
 }
 
-/// How often the table was overwritten before an entry, or why that is refused.
+/// Returns how often the table had been overwritten before `entry`, or the error message if that
+/// query is refused.
 pub(super) fn overwrites_before(server: &Server, entry: u64) -> String {
     let target = format!("/db/query?format=lines&q=SELECT+max(n)+FROM+t&before={entry}");
     server.get(&target).text().trim_end().to_owned()
 }
 
-/// Leaves `bytes` free, beside which the node has no WAL and no log to give back.
+/// Fills the disk so that `bytes` remain free. First makes the node shrink its WAL and its Raft
+/// log, so that it cannot free more space from them later.
 pub(super) fn leave(server: &Server, disk: &Disk, bytes: u64) {
     server.post_bytes("/snapshot", b"");
     disk.fill(MIB);
-    // A dry run that lacks room makes the node shrink both.
+    // A dry run that runs out of space makes the node shrink both.
     server.post_bytes("/db/inspect", b"SELECT 1;");
     disk.release();
     disk.fill(bytes);

@@ -1,4 +1,5 @@
-//! The past leaves room for backups and for the ways back, or the refusal says how to get it.
+//! Tests that the undo log leaves enough free disk space for backups and reverts, or else that the
+//! refusal explains how to free it.
 
 use super::crowded::{
     MIB, OVERWRITE, fill_table, leave, oldest, on_disk, overwrites_before, write,
@@ -7,7 +8,8 @@ use crate::promises::terminal::enter;
 use crate::support::disk::Disk;
 use crate::support::server::Server;
 
-/// A database of 0.5 MB that had `free` bytes beside it, and was then overwritten twelve times.
+/// Returns a node whose database of 0.5 MB was overwritten twelve times, starting with `free` bytes
+/// of free space. Also returns its disk and the entries of those writes.
 fn after_ordinary_writes(free: u64) -> Option<(Server, Disk, Vec<u64>)> {
     let disk = Disk::mount(24)?;
     let server = on_disk(&disk).start();

@@ -1,4 +1,6 @@
-//! Each look works, or names the way out, on a disk that is 95, 80 and 50 % full.
+//! Runs each read of a historical state, dry run and revert on a disk that is 95, 80 and 50 % full.
+//! The operation must succeed or explain how to free space, and must never shorten the undo log
+//! (the node's record of earlier states).
 
 use serde_json::json;
 
@@ -8,10 +10,11 @@ use crate::support::server::Server;
 
 const MEGABYTES: u32 = 20;
 
-/// It needs more temporary space than the disk has.
+/// A query that needs more temporary space than the disk has.
 const HUGE_SORT: &str = "SELECT sum(length(b)) FROM (SELECT x.b FROM t x, t y, t z ORDER BY random() LIMIT -1 OFFSET 1)";
 
-/// `attempt` gets the mistake's entry. Returns the node once an attempt has worked.
+/// Calls `attempt` with the entry of the mistake, with more free space each time. Returns the node
+/// once an attempt has succeeded, or `None` if the test cannot mount a disk.
 fn until_done(attempt: impl Fn(&Server, &str) -> Result<(), String>) -> Option<CrowdedNode> {
     let node = CrowdedNode::start(8, MEGABYTES)?;
     let CrowdedNode { server, disk, mistake } = &node;

@@ -1,4 +1,5 @@
-//! Promise 5: a look, a dry run or a failure changes nothing, the local past included.
+//! Promise 5: a read, a dry run or a failed operation changes nothing. In particular, it must not
+//! shorten the undo log, from which a node reconstructs its earlier states.
 
 mod crowded;
 mod headroom;

@@ -1,4 +1,5 @@
-//! How far the past reaches: after a wrong clock, through a follower that lags, and in `doctor`.
+//! Tests how far back the undo log (a node's record of earlier states) reaches: after a start with
+//! a wrong clock, through a follower that lags, and as `doctor` reports it.
 
 use rustix::process::Signal;
 

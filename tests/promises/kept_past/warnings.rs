@@ -1,4 +1,5 @@
-//! Each way to write tells of a write that the past could not keep, also through a follower.
+//! Tests that every way of writing warns the user if the undo log could not record the write, which
+//! therefore cannot be reverted from it. The warning must also pass through a follower.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use super::crowded::{OVERWRITE, fill_table};
 use crate::promises::terminal::enter;
 use crate::support::server::{Options, Server};
 
-/// A leader that cannot write its past, and a follower.
+/// Returns a leader that cannot write its undo log, and a follower.
 fn cluster() -> (Server, Server) {
     let leader = Server::fresh();
     fill_table(&leader, 2);

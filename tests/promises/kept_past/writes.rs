@@ -1,4 +1,5 @@
-//! The past gives up room only for a write that then fits, and only as much as that takes.
+//! Tests writes on a full disk. The node deletes old records from its undo log only for a write
+//! that then fits, and only as many as that write needs.
 
 use serde_json::json;
 
@@ -10,7 +11,8 @@ use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::{START_MAX, Server};
 
-/// A node whose past has three changes of 2 MB. A further one needs 4 MB, and 2 MB for its record.
+/// Returns a node whose undo log holds three changes of 2 MB each. A further change needs 4 MB,
+/// plus 2 MB for its undo record.
 fn after_three_mistakes() -> Option<CrowdedNode> {
     let node = CrowdedNode::start(20, 32)?;
     write(&node.server, OVERWRITE);

@@ -1,4 +1,5 @@
-//! A start, a command on the data directory and a repair keep the only copy of a write.
+//! Tests that neither a start, nor a command on the data directory, nor a repair destroys the only
+//! copy of a write.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +25,8 @@ fn assert_untouched(server: &mut Server, act: impl FnOnce(&mut Server)) {
     assert!(before.is_empty(), "changed or removed: {:?}", before.keys());
 }
 
-/// The directory also has everything else that a successful start removes.
+/// Asserts that the node refuses to start after `damage`, and changes no file. The data directory
+/// also gets the leftovers that a successful start would remove.
 fn refused_start(spoil: impl FnOnce(&mut Server)) {
     let mut server = crashed();
     let log = corrupt::last_segment_in(server.directory());
@@ -213,7 +215,8 @@ fn server_join() {
     command_on_data(crashed(), &["join", token.trim()], 1);
 }
 
-/// A single node has a damaged page, a backup with that page, and a later write.
+/// Runs `repair` on a single node that has a damaged page, a backup with that page, and a write
+/// after the backup. That write must survive.
 fn repair_keeps_the_later_write(repair: impl FnOnce(&Server)) {
     let mut server = Options::default().flags(&["-scrub-rate", "0"]).start();
     server.execute(&["CREATE TABLE old AS SELECT 1", "CREATE TABLE orders(v)"]);

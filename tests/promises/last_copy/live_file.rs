@@ -1,4 +1,4 @@
-//! Another program cannot write to the database file of a running node.
+//! Tests that another program cannot write to the database file of a running node.
 
 use std::path::Path;
 use std::time::Duration;

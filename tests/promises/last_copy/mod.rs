@@ -1,4 +1,5 @@
-//! Promise 1: nothing destroys the last copy of a write, except a retention that the user has stated.
+//! Promise 1: nothing destroys the last copy of a write, except a retention policy that the user
+//! has set explicitly.
 
 mod data_directory;
 mod live_file;

@@ -1,4 +1,5 @@
-//! A load replaces rows that no backup has. They can still be had afterwards.
+//! Tests that when a load, a restore or a revert replaces rows that no backup has, those rows can
+//! still be recovered afterwards.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use crate::promises::terminal::enter;
 use crate::support::database;
 use crate::support::server::Server;
 
-/// Returns a node with the rows 1 and 2. `old.db` has only the first.
+/// Returns a node with the rows 1 and 2. Its backup `old.db` has only row 1.
 fn node_ahead_of_its_backup() -> Server {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(v)", "INSERT INTO t VALUES(1)"]);

@@ -1,4 +1,6 @@
-//! A copy with writes that the cluster has lost stays. Ordinary events keep no copy.
+//! Tests backups of a cluster that has lost writes, for example because it was rolled back to a
+//! disk image. An older backup that holds the lost writes must be kept instead of overwritten.
+//! Ordinary events, such as a failover or a deliberate restore, must not leave such an extra file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +39,7 @@ fn has_lost_row(file: &Path) -> bool {
     database.query_row(LOST, [], |row| row.get(0)) == Ok(1)
 }
 
-/// The number of copies, and of those with the lost row.
+/// Returns the number of backups, and how many of them contain the lost row.
 fn counts(server: &Server) -> (usize, usize) {
     let all = copies(&server.scratch().join("my copies"));
     let has_row = |file: &&PathBuf| {
@@ -54,7 +56,8 @@ fn counts(server: &Server) -> (usize, usize) {
     (all.len(), all.iter().filter(has_row).count())
 }
 
-/// Runs `first` before the image is put back, and `line` several times afterwards.
+/// Runs `first` before the node is rolled back to its image, and the backup command `line` several
+/// times afterwards. Asserts that exactly one extra backup is kept, which has the lost row.
 fn trial_after(first: impl Fn(&Server), line: &str, writes: usize) {
     let mut server = ahead_of_its_image(Server::fresh());
     enter(&server, "quorlite -q keygen -o key >recipient").expect();
@@ -72,7 +75,8 @@ fn trial(line: &str) {
     trial_after(|server| drop(cron(server, line)), line, 5);
 }
 
-/// Runs the line, and leaves the sidecars as release 0.5.0 wrote them.
+/// Runs `line`, and removes the lineage from the sidecars (`FILE.json`), so that they look as if
+/// release 0.5.0 had written them.
 fn without_lineage(server: &Server, line: &str) {
     cron(server, line);
     for copy in copies(&server.scratch().join("my copies")) {
@@ -130,7 +134,8 @@ fn client_backup_with_keep_and_old_sidecars() {
     trial_after(|server| (0..3).for_each(|_| night(server)), WITH_KEEP, 9);
 }
 
-/// Runs `line` on a new cluster, beside the backup `app.db` and the target `nas` of a lost one.
+/// Runs `line` and a backup on a new cluster, next to the backup `app.db` and the target `nas` of a
+/// lost cluster. Returns the result of `counts`.
 fn backups_after(line: &str) -> (usize, usize) {
     let mut server = ahead_of_its_image(Server::fresh());
     cron(&server, &format!("{BACKUP} && quorlite backups add file://$HOME/nas"));
@@ -219,7 +224,8 @@ fn client_backup_with_deliberate_restores() {
     assert_eq!(counts(&server), (2, 2));
 }
 
-/// `back_up` brings a target with these `fields` up to date.
+/// Checks that a target with these configuration `fields` keeps the lost row. `back_up` must bring
+/// the target up to date.
 fn trial_of_target(fields: &str, back_up: fn(&Server)) {
     let mut server = Options::default().build();
     let (folder, config) = (server.scratch().join("my copies"), server.scratch().join("target"));
@@ -277,7 +283,7 @@ fn insist(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
     eventually(line, CONVERGE_MAX, succeeded)
 }
 
-/// The last node is stopped, and lacks the row that the others have.
+/// Returns a cluster whose third node is stopped and does not have the row that the others have.
 fn with_a_node_behind() -> Cluster {
     let mut cluster = Cluster::start(Plan { nodes: 3, ..Plan::default() }).unwrap();
     let write = |cluster: &Cluster, sql| {
@@ -315,7 +321,8 @@ fn client_backup_with_a_lagging_follower_and_a_failover() {
     back_up(&cluster, "", 3);
 }
 
-/// `rejoin` makes node 1 follow a node that has taken over, and returns the file of its data.
+/// Checks that a rejoin saves the rows that it discards. `rejoin` must make node 1 follow the node
+/// that has taken over, and return the path of the file with node 1's old data.
 fn trial_of_rejoin(rejoin: impl Fn(&Cluster) -> String) {
     let mut cluster = with_a_node_behind();
     leave_only_that_node(&mut cluster);

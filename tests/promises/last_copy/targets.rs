@@ -1,4 +1,5 @@
-//! No way to add, change or remove a target drops a safeguard that the user has not named.
+//! Tests that no way of adding, changing or removing a backup target weakens a safeguard
+//! (`append_only` or the retention) unless the user asks for that explicitly.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use crate::client::program::quorlite;
 use crate::support::server::Server;
 use crate::support::{database, eventually};
 
-/// Gives a node the targets of a file.
+/// A way of configuring a node with the targets in a file or URL.
 type Entrance = fn(&mut Server, &str);
 
 fn add(node: &mut Server, source: &str) {
@@ -50,7 +51,8 @@ fn has_first_row(target: &TestTarget) -> bool {
     })
 }
 
-/// Only `append_only` keeps the first row. It must outlast settings that leave that field out.
+/// Asserts that `append_only` stays in effect after a `change` whose settings omit that field. Only
+/// `append_only` keeps the backup with the first row.
 fn omit_append_only(
     target: &TestTarget,
     begin: Entrance,
@@ -73,7 +75,8 @@ fn only_a_stated_change_counts(begin: Entrance, change: Entrance) {
     assert!(listed(&node, "append_only") == false && status(&node)["file_error"].is_null());
 }
 
-/// Of the three retentions that `source` writes, the second is unclear and the third is stated.
+/// `source` returns three configurations: one that keeps 90 days, one whose retention is ambiguous
+/// and must change nothing, and one that explicitly keeps six minutes.
 fn retention_stays(begin: Entrance, change: Entrance, source: impl Fn(usize) -> String) {
     let mut node = Server::fresh();
     begin(&mut node, &source(0));
@@ -105,7 +108,8 @@ fn a_removal_leaves_the_backups(remove: fn(&Server)) {
     assert!(listed(&node, "label").is_null() && has_first_row(&target));
 }
 
-/// The box imports its file, and then runs by what the cluster has.
+/// The node imports its configuration file into the cluster state, and then restarts without the
+/// file.
 fn an_import_weakens_nothing(import: fn(&Server)) {
     omit_append_only(&TestTarget::new(), add, |node, file| {
         start(node, file);

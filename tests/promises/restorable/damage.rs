@@ -1,4 +1,5 @@
-//! A backup whose bytes have changed does not count, although its size and its time are the same.
+//! Tests that a corrupted backup is not counted as restorable, even if its size and modification
+//! time are unchanged.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;

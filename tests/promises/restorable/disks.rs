@@ -1,4 +1,5 @@
-//! One path is the same disk on all boxes, or another one on each.
+//! Tests a directory target in a cluster, where the same path may be a shared disk on all hosts or
+//! a different disk on each. `doctor` must accept both, and report a mixture.
 
 use std::path::Path;
 
@@ -8,7 +9,8 @@ use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::Server;
 
-/// Starts three voters. Each sees its own of these `disks` at the path of the target.
+/// Starts three voters, each of which has the corresponding one of `disks` mounted at the target's
+/// path.
 fn boxes(site: &Site, disks: [&Path; 3]) -> Vec<Server> {
     let mut all: Vec<Server> = Vec::new();
     for (id, disk) in ["1", "2", "3"].into_iter().zip(disks) {

@@ -1,4 +1,6 @@
-//! Each probe fails while a plain restore would not give the cluster's rows, and only then.
+//! Tests the backup probes when the target also holds a diverged timeline, for example from a
+//! restore drill. Each probe must fail exactly while a plain restore would not return the cluster's
+//! rows.
 
 use crate::promises::advice::message::advised;
 use crate::promises::images;
@@ -31,7 +33,8 @@ fn probe(is_green: impl Fn(&Server) -> bool) {
     assert_eq!(site.restore("").unwrap(), "a");
 }
 
-/// For a route that shows the last check, and starts none.
+/// Like `probe`, for a route that only shows the result of the last check and does not start a new
+/// one.
 fn report(target: &str) {
     probe(|server| {
         server.get(AGE);
@@ -80,7 +83,8 @@ fn get_status() {
     report("/status");
 }
 
-/// Follows the advice for a cluster with the right rows, at each kind of target.
+/// At each kind of target, causes `mishap` and follows the advice to claim the target for the
+/// running cluster. The timeline that is given up must remain restorable, with the rows `given_up`.
 fn claim_after(mishap: impl Fn(&Site) -> Server, given_up: &str) {
     for site in [Site::new(""), Site::new("&log=off"), Site::encrypted()] {
         let server = mishap(&site);

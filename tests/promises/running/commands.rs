@@ -1,4 +1,5 @@
-//! `ps`, `kill`, `doctor` and Ctrl-C, as a user types them.
+//! Tests the client's `ps`, `kill` and `doctor` commands and Ctrl-C, as a user would use them at a
+//! terminal.
 
 use std::fs;
 
@@ -20,7 +21,8 @@ fn start(server: &Server, words: &[&str]) -> Pty {
     Pty::start(server.scratch(), &[&["-H", server.http().to_string().as_str()], words].concat())
 }
 
-/// Ends a command's write by a kill, and then by Ctrl-C.
+/// Runs a command whose write never ends, twice. Ends it the first time by a kill and the second
+/// time by Ctrl-C, and asserts that it wrote nothing.
 fn ends(words: &[&str]) {
     let server = node();
     let script = format!(

@@ -1,4 +1,4 @@
-//! Promise 8: whatever holds up writes can be seen and ended.
+//! Promise 8: whatever blocks writes can be listed with `ps` and ended with `kill`.
 
 mod commands;
 mod random;
@@ -19,7 +19,7 @@ const SCHEMA: [&str; 2] = [
     "CREATE VIEW endless AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n",
 ];
 
-/// No limit of time ends a transaction here.
+/// Server options with timeouts so long that no transaction ends by itself during a test.
 fn options() -> Options {
     Options::default().flags(&["-tx-blocking-idle-timeout=1h", "-tx-blocking-timeout=1h"])
 }
@@ -30,7 +30,7 @@ fn node() -> Server {
     server
 }
 
-/// It never leads, however slow the machine is.
+/// Options for a read replica, which never becomes the leader, however slow the machine is.
 fn replica(leader: &Server, id: &str) -> Options {
     options().flags(&["-node-id", id, "-raft-non-voter", "-join", &leader.raft().to_string()])
 }
@@ -39,7 +39,7 @@ fn list(server: &Server) -> Vec<Value> {
     serde_json::from_value(server.get("/ps").json()["work"].take()).unwrap()
 }
 
-/// Waits for work in this state, whose kind or SQL has these words.
+/// Waits until `/ps` lists work in `state` whose kind is `words` or whose SQL contains `words`.
 fn find(server: &Server, state: &str, words: &str) -> Value {
     let fits = |it: &Value| {
         it["state"] == state && (it["kind"] == words || it["sql"].as_str().unwrap().contains(words))
@@ -47,7 +47,8 @@ fn find(server: &Server, state: &str, words: &str) -> Value {
     eventually(&format!("{words} is {state}"), WAIT_MAX, || list(server).into_iter().find(fits))
 }
 
-/// Waits until the writer runs a statement that names the endless view.
+/// Waits until the writer thread runs a statement that reads the view `endless`, and returns that
+/// work.
 fn runaway(server: &Server) -> Value {
     eventually("the writer is busy", WAIT_MAX, || {
         Some(find(server, "running", "endless")).filter(|it| it["blocks_writes"] == true)
@@ -62,7 +63,7 @@ fn kill(server: &Server, work: &Value) -> u16 {
     server.post_bytes(&format!("/kill?id={}", id(work)), b"").status()
 }
 
-/// Sends a request, and leaves its answer unread.
+/// Sends a request, and leaves its response unread.
 fn send(server: &Server, target: &str, body: &Value) -> Client {
     let (mut client, body) =
         (server.client(), body.as_str().map_or_else(|| body.to_string(), str::to_owned));
@@ -76,7 +77,7 @@ fn assert_killed(mut client: Client) {
     assert!(reply.status() == 409 && reply.text().contains(KILLED), "{}", reply.text());
 }
 
-/// Also shows that writes go on.
+/// Asserts that `t` has these rows, and that the node accepts writes again.
 #[track_caller]
 fn assert_rows(server: &Server, rows: &str) {
     server.execute(&["DELETE FROM t WHERE 0"]);

@@ -1,4 +1,6 @@
-//! Kills writes at random moments on three nodes. `KILLS` and `KILL_SEED` choose the run.
+//! Kills writes at random times in a cluster of three nodes. Each write must be complete or absent,
+//! in agreement with the responses to the writer and to the killer. `KILLS` sets the number of
+//! kills, and `KILL_SEED` the seed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,15 +18,16 @@ use crate::support::{Random, StopOnDrop, database, environment_number, eventuall
 const WRITERS: u64 = 4;
 const ROWS_PER_WRITE: i64 = 3;
 
+/// The outcome of a write, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Told {
     Written,
     Killed,
-    /// A slow machine can change the leader.
+    /// Any other result. On a slow machine, the leader can change during a write.
     Nothing,
 }
 
-/// Writes the rows of one number through a random node and route.
+/// Writes three rows with the value `number`, through a random node and route.
 fn write(nodes: &[Server], number: u64, random: &mut Random) -> Told {
     let statements = [(); 3].map(|()| {
         let steps = [1, 1, 300, 10_000][random.place(4)];
@@ -80,7 +83,7 @@ fn kill_many(nodes: &[Server], count: u64, mut random: Random) -> (BTreeMap<Stri
     (killed, missed)
 }
 
-/// The rows of each number in a node's own file, as plain SQLite counts them.
+/// Returns how many rows have each number in a node's local database, as plain SQLite counts them.
 fn stored(server: &Server) -> BTreeMap<u64, i64> {
     let file = server.scratch().join("copy.db");
     eventually("the node has the last write", WAIT_MAX, || {
@@ -100,7 +103,7 @@ fn stored(server: &Server) -> BTreeMap<u64, i64> {
 #[test]
 fn each_write_is_whole_or_absent_as_its_client_and_its_killer_were_told() {
     let (count, seed) = (environment_number("KILLS", 25), environment_number("KILL_SEED", 1));
-    // A session that a change of the leader has orphaned must end by itself.
+    // A session that is orphaned by a change of leader must time out.
     let voter = |id| options().flags(&["-node-id", id, "-tx-idle-timeout=20s"]);
     let mut nodes = vec![voter("1").start()];
     nodes[0].execute(&SCHEMA);

@@ -1,4 +1,5 @@
-//! Kills each kind of work over HTTP.
+//! Tests that each kind of running or waiting request can be killed over HTTP, without harm to
+//! other requests.
 
 use std::io::Write as _;
 
@@ -28,7 +29,7 @@ fn post_db_execute_spares_the_requests_that_share_its_transaction() {
     });
     holder.all(&["ROLLBACK"]);
     let work = runaway(&server);
-    // A short write may have passed the long one on the way to the writer.
+    // The short write may have overtaken the long one on the way to the writer thread.
     let second = list(&server).into_iter().find(|it| it["sql"] == all[2]);
     let is_killed = second.is_some_and(|it| kill(&server, &it) == 200);
     assert_eq!(kill(&server, &work), 200);

@@ -1,4 +1,6 @@
-//! Three sessions take turns at random, beside three connections of plain SQLite in WAL mode.
+//! Compares Hrana sessions with plain SQLite. Up to three sessions run random statements in random
+//! order, and each is mirrored by an SQLite connection in WAL mode. All results and the final data
+//! must be equal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +23,7 @@ const SCHEMA: &str = "
         UPDATE log SET v=v+1 WHERE v=new.v; INSERT INTO log SELECT new.v WHERE changes()=0; END;
     CREATE TRIGGER noted AFTER UPDATE ON p BEGIN INSERT INTO log VALUES(new.v); END";
 
-/// They never need the right to write. `#` stands for a small number.
+/// Statements that never need the write lock. `#` stands for a small number.
 const READS: &[&str] = &[
     "SELECT * FROM p ORDER BY id",
     "SELECT count(*), sum(p) FROM c",
@@ -53,8 +55,8 @@ const WRITES: &[&str] = &[
     "WITH a(x) AS (SELECT #) DELETE FROM p WHERE v%5 IN a",
 ];
 
-/// A session with a temporary table takes the right to write for every transaction. So only a
-/// session that is alone runs these.
+/// Statements that run only if there is a single session, because a session with a temporary table
+/// takes the write lock for every transaction.
 const TEMPORARY: &[&str] = &[
     "CREATE TEMP TABLE parked AS SELECT * FROM p",
     "INSERT INTO parked VALUES(#, #)",
@@ -65,7 +67,7 @@ const TEMPORARY: &[&str] = &[
     "PRAGMA reverse_unordered_selects=0",
 ];
 
-/// The rows, or the first words of the error.
+/// Returns the rows from plain SQLite, or the first words of its error.
 fn ask_sqlite(connection: &Connection, sql: &str) -> Result<Value, String> {
     let rows = connection.prepare(sql).and_then(|mut statement| {
         let columns = statement.column_count();
@@ -102,13 +104,13 @@ fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
     let (mut holder, mut transcript) = (None, Vec::new());
     for _ in 0..600 {
         let place = random.place(sessions);
-        // Where SQLite would refuse a second writer, ours would wait.
+        // SQLite would refuse a second writer, whereas Quorlite would make it wait.
         let writes = if holder.is_none_or(|it| it == place) { WRITES } else { &[] };
         let all = [READS, writes, if sessions == 1 { TEMPORARY } else { &[] }].concat();
         let pieces = all[random.place(all.len())].split('#').map(str::to_owned);
         let sql = pieces.reduce(|sql, rest| format!("{sql}{}{rest}", random.place(4) + 1)).unwrap();
         let (plain, stream) = &mut pairs[place];
-        // SQLite takes the lock even where it then says that a transaction is open.
+        // SQLite takes the lock even if it then reports that a transaction is already open.
         if sql == "BEGIN IMMEDIATE" && !plain.is_autocommit() {
             continue;
         }

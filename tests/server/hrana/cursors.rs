@@ -1,4 +1,4 @@
-//! Cursors with more rows than fit into memory.
+//! Tests Hrana cursors, which stream results that have more rows than fit into memory.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Sessions under the smallest memory budget.
+//! Tests Hrana sessions under the smallest memory budget.
 
 use serde_json::json;
 

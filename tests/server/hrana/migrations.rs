@@ -1,4 +1,6 @@
-//! Clients close their session when they like. No setting that is lost with it may cost rows.
+//! Tests schema migrations through Hrana clients. A client may close its session after any
+//! statement, and so lose settings such as `PRAGMA foreign_keys=OFF`. Such a loss must never delete
+//! rows.
 
 use serde_json::{Value, json};
 
@@ -67,7 +69,7 @@ fn a_session_that_has_not_turned_the_keys_on_migrates_as_on_a_plain_file() {
     for migration in [&REBUILD[..], &in_transaction, &aside] {
         let server = start();
         let mut stream = Stream::to(server.http());
-        // This is how knex puts back the setting that it has found.
+        // knex restores the setting that it found in this way.
         stream.all(&["PRAGMA foreign_keys", "PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys=ON"]);
         stream.all(migration);
         assert_as_on_a_plain_file(&server, migration);

@@ -1,4 +1,5 @@
-//! Sessions and their protocol, on one node.
+//! Tests sessions and their protocol, Hrana (libSQL's HTTP protocol), on one node. A session is the
+//! equivalent of one SQLite connection.
 
 #[cfg(test)]
 mod beside_sqlite;
@@ -22,10 +23,11 @@ use crate::support::server::{Options, Server};
 /// Only a failing test waits this long.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// A slow machine must not end a transaction.
+/// Flags that disable the transaction timeouts, so that a slow machine cannot end a transaction.
 const PATIENT: [&str; 4] = ["-tx-blocking-idle-timeout", "0", "-tx-blocking-timeout", "0"];
 
-/// Starts a server with three orders, and opens a session. `flags` override `PATIENT`.
+/// Starts a server with three rows in the table `orders`, and opens a session. `flags` override
+/// `NO_TX_TIMEOUTS`.
 fn shop(flags: &[&str]) -> (Server, Stream) {
     let server = Options::default().flags(&[&PATIENT, flags].concat()).start();
     server.execute(&[

@@ -1,4 +1,5 @@
-//! The forms of requests and responses, batons and users.
+//! Tests the Hrana protocol: the formats of requests and responses, batons (the tokens that
+//! continue a session) and permissions.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! No write is reported as done if its own request rolls it back unasked.
+//! Tests that a write is never reported as successful if its own request rolls it back implicitly,
+//! for example by closing the session inside a transaction.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,7 @@ use crate::support::hrana::execute;
 
 const ADD: &str = "INSERT INTO orders DEFAULT VALUES";
 
-/// One character for each result: `x` for an error.
+/// Returns one character for each result: `x` for an error, and `.` for success.
 fn marks(results: &[Value]) -> String {
     results.iter().map(|it| if it["error"].is_null() { '.' } else { 'x' }).collect()
 }

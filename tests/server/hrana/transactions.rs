@@ -1,4 +1,5 @@
-//! What a transaction shows, whom it holds up, and how it ends.
+//! Tests transactions in Hrana sessions: what they see, which requests they block, and how they
+//! end.
 
 use std::thread::scope;
 
@@ -233,7 +234,8 @@ fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
         let table =
             format!("CREATE TABLE lines(id INTEGER PRIMARY KEY, o REFERENCES orders {deferral})");
         stream.all(&[&table, "BEGIN IMMEDIATE"]);
-        // The last of them would mend the orphans of the others, if they were one transaction.
+        // If these writes were one transaction, the last would supply the missing parent row for
+        // the earlier ones.
         let writes = [
             ("INSERT INTO lines VALUES(1, 1)", true, Ok(1)),
             ("INSERT INTO lines VALUES(2, 1)", true, Ok(2)),

@@ -1,4 +1,5 @@
-//! The log names the user of each administrative request, and contains no secret.
+//! Tests that the server's log records the user of each administrative request, and contains no
+//! secret.
 
 use serde_json::json;
 

@@ -28,7 +28,8 @@ pub(super) const PERMISSIONS: [&str; 19] = [
     "kill",
 ];
 
-/// Either permission opens a session.
+/// The requirement of the Hrana (libSQL protocol) routes. Either permission opens a session, and
+/// each statement is then checked separately.
 const BY_STATEMENT: &str = "query or execute";
 const OWN_WORK: &str = "query or execute or backup or load or kill";
 
@@ -131,7 +132,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 95] = [
     ("GET", "/", &[]),
 ];
 
-/// Routes that a node serves when another node forwards them.
+/// Routes that a node serves on its Raft port when another node forwards them.
 pub(super) const FORWARDED: [&str; 44] = [
     "/db/history",
     "/db/execute",

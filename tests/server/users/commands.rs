@@ -1,4 +1,5 @@
-//! `quorlite users`. The second node is a read replica, so the first one always leads.
+//! Tests the command `quorlite users`. The second node is a read replica, so the first node always
+//! leads.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -23,7 +24,7 @@ fn secret(ran: RunOutput) -> String {
     line.trim().to_owned()
 }
 
-/// Waits for this status of a local read. An empty token counts as no login.
+/// Waits until a local read with `token` gets `status`. An empty token counts as no login.
 fn reads(server: &Server, token: &str, status: u16) {
     let header = format!("Bearer {token}");
     eventually(&format!("{status} for {token:?}"), SOON, || {
@@ -199,7 +200,7 @@ fn restart_after_a_removal(knows_commit: bool) {
     });
     users(&leader, "", "remove *").expect();
     reads(&replica, "", 401);
-    // No mark can be written, as on a full disk.
+    // Prevent the checkpoint record from being written, as a full disk would.
     let obstacle = replica.directory().join("db/mark.tmp");
     eventually("no checkpoint runs", SOON, || std::fs::create_dir(&obstacle).ok());
     users(&leader, &boss, "remove bob").expect();

@@ -1,4 +1,4 @@
-//! The users file: validation at startup, reloading, and keeping secrets out of the output.
+//! Tests the users file: validation at startup, reloading, and keeping secrets out of the output.
 
 use std::os::unix::fs::PermissionsExt;
 

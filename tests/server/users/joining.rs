@@ -1,4 +1,4 @@
-//! Joining and leaving a cluster whose nodes have users.
+//! Tests joining and leaving a cluster whose nodes have users.
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -139,7 +139,7 @@ fn a_node_that_cannot_join_as_it_is_told_says_so_at_once() {
     }
 }
 
-/// Sends a hand-made node-to-node request.
+/// Sends a hand-made node-to-node request, and returns its status.
 fn ask(
     server: &Server,
     name: &str,

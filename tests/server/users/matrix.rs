@@ -86,7 +86,7 @@ fn assert_table_is_complete(server: &Server) {
 /// Returns a client for each listener that checks permissions independently.
 fn askers(leader: &Server, follower: &Server) -> impl Iterator<Item = RotatingClient> {
     let places = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
-    // Each connects only when its turn comes, because the server closes a silent connection.
+    // Each client connects only when its turn comes, because the server closes a silent connection.
     places.into_iter().map(|(address, prefix)| RotatingClient::new(address, prefix))
 }
 
@@ -142,7 +142,8 @@ fn every_route_asks_for_its_permission_of_everybody_everywhere() {
     assert!(cases > 10_000, "{cases}");
 }
 
-/// Repeats the matrix with each permission in turn granted to `*`.
+/// Repeats the matrix with each permission in turn granted to `*`, which stands for every caller.
+/// Returns the number of cases.
 fn everybody(
     leader: &Server,
     leader_file: &std::path::Path,

@@ -1,4 +1,4 @@
-//! Users, passwords and permissions, against real processes.
+//! Tests users, passwords and permissions against real processes. This file has the shared helpers.
 
 #[cfg(test)]
 mod audit;
@@ -62,8 +62,9 @@ fn prepared(users: &[Value], flags: &[&str]) -> (Server, PathBuf) {
     (server, path)
 }
 
-/// Replaces the users file and waits for the reload. It adds one more user for each `round`, so
-/// their number shows it. A login would not, because `*` may let everybody in.
+/// Replaces the users file and waits for the reload. Each `round` adds one more dummy user, so that
+/// the reported number of users shows the reload. A test login would not show it, because the user
+/// `*` may let everybody in.
 fn reload(server: &Server, path: &Path, users: &[Value], round: usize) {
     let mut users = users.to_vec();
     users.extend((0..=round).map(|number| user(&format!("marker{number}"), "m", &["ready"])));

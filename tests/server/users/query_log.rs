@@ -1,4 +1,4 @@
-//! The log of slow statements.
+//! Tests the log of slow statements (`-query-log`).
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! Unauthorized requests have no effect on any node.
+//! Tests that unauthorized requests have no effect on any node, and that password guesses are
+//! throttled.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};

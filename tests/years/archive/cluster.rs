@@ -1,4 +1,5 @@
-//! A real node with its archive. Only the timetable of its backups follows the simulated clock.
+//! A single-node cluster for the archive simulation: a real node with its real archiver. Only the
+//! schedule of its backups follows the simulated clock.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -19,7 +20,7 @@ use crate::db::lineage::Lineage;
 use crate::node::{Accept, Handle, Node, test_settings};
 use crate::os::simulated::{self, Machine};
 
-/// Only a fault makes a wait that long.
+/// The timeout of all waits. Reaching it means that something has failed.
 const WAIT_MAX: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy)]
@@ -61,7 +62,7 @@ pub(super) struct Cluster {
     archiver: Option<ArchiverHandle>,
     timed: BackupScheduler,
     board: TargetStatus,
-    /// How often the alarm was seen. `None` while there must be none.
+    /// How often the archive's alarm has been seen. `None` while an alarm would fail the test.
     pub(super) alarms: Cell<Option<u64>>,
     _folder: TempDir,
 }
@@ -119,7 +120,7 @@ impl Cluster {
         self.tick(clock);
     }
 
-    /// Sends the log, and takes the backup that is due.
+    /// Archives the log, and takes a backup if one is due.
     pub(super) fn tick(&mut self, clock: Clock) {
         self.await_archive();
         clock.run(|| self.timed.tick());

@@ -1,10 +1,17 @@
-//! Plays years of ordinary actions on real nodes: `backups now`, drills, the loss of all disks, and
-//! restores of a backup without its log. The target has no faults here. After each day:
+//! Simulates years of ordinary operation on real nodes that archive their log for point-in-time
+//! recovery. The actions are `backups now`, drills (trial restores while the production cluster
+//! keeps running), the loss of all disks, and restores of a backup without its log. The backup
+//! target has no faults here.
 //!
-//! * the oldest moment that `keep` has promised can be restored, and so can a random one,
-//! * each backup that `keep` has promised exists, and the number of backups is bounded,
-//! * the latest state is that of production,
-//! * a restore asks if two clusters have writes that the other lacks, and only then.
+//! Each write stores a unique version number, which identifies a restored state. After each day
+//! these invariants must hold:
+//!
+//! * The oldest point in time that the retention setting `keep` promises can be restored, and so
+//!   can a random one.
+//! * Each backup that `keep` promises exists, and the number of backups is bounded.
+//! * The latest state is that of the production cluster.
+//! * A restore asks which timeline to use if, and only if, two clusters each have writes that the
+//!   other does not have.
 
 mod cluster;
 mod retention;
@@ -34,7 +41,8 @@ use crate::restore::{
 };
 use crate::util::stop::Stop;
 
-/// More than any `keep` here retains, with the extra backups and those that wait for `prune`.
+/// More backups than any `keep` here retains, including those taken on demand and those that await
+/// `prune`.
 const BACKUPS_MAX: usize = 60;
 
 pub(super) struct Year {
@@ -46,18 +54,19 @@ pub(super) struct Year {
     /// The hours between two scheduled backups.
     period: u64,
     retention: RetentionModel,
-    /// The last number that any cluster has written, and the last that production has.
+    /// The last version that any cluster has written. `version` is the last one that production
+    /// has.
     versions: u64,
     version: u64,
-    /// The newest version of a cluster that has writes which production lacks.
+    /// The newest version of a cluster that has writes which production does not have.
     diverged: Option<u64>,
-    /// The version in each file that was unpacked.
+    /// The version in each backup file that has been unpacked so far.
     files: BTreeMap<PathBuf, u64>,
     pub(super) counts: Counts,
 }
 
 impl Year {
-    /// Twelve seeds in a row give all combinations of schedule, `keep` and kind of target.
+    /// Twelve consecutive seeds cover all combinations of schedule, `keep` and kind of target.
     pub(super) fn new(seed: u64) -> Self {
         let (schedule, period) = if seed & 1 == 0 { ("0 0 * * *", 24) } else { ("0 */6 * * *", 6) };
         let keep = match seed & 2 {
@@ -68,7 +77,8 @@ impl Year {
         let kind = seed / 4 % 3;
         plan["append_only"] = json!(kind == 1);
         if kind != 2 {
-            // A proof would remove the expired log later, in the middle of a check.
+            // Turn verification off, because it would remove the expired log later, in the middle
+            // of a check.
             (plan["log"], plan["prove"]) = (json!("1h"), json!(false));
         }
         Self::with_plan(seed, plan, period)
@@ -122,7 +132,8 @@ impl Year {
         }
     }
 
-    /// The chances of a write and of an order are in thousandths.
+    /// Simulates one hour. `writes` and `on_demand` are the chances of a write and of
+    /// `backups now`, in thousandths.
     fn hour(&mut self, writes: u64, orders: u64) {
         self.clock.now += HOUR;
         if self.random.chance(writes) {
@@ -148,8 +159,8 @@ impl Year {
         self.production.write(self.version);
     }
 
-    /// Starts a cluster from the end of the log or from the newest backup. Also returns its
-    /// version.
+    /// Starts a cluster from the end of the archived log, or from the newest backup if
+    /// `is_backup_alone`. Returns the cluster and the restored version.
     fn start_restored(&mut self, is_backup_alone: bool) -> (Cluster, u64) {
         let (file, origin) = if is_backup_alone {
             self.count("restores of a copy alone");
@@ -167,7 +178,8 @@ impl Year {
         (Cluster::start(&self.plan, Some((&file, &origin)), self.clock), version_in(&file))
     }
 
-    /// Tries a restore with the configuration of production, which goes on.
+    /// Restores into a second cluster with the configuration of production, while production keeps
+    /// running.
     fn drill(&mut self) {
         let is_backup_alone = self.random.chance(500);
         let (mut drill, _) = self.start_restored(is_backup_alone);
@@ -182,7 +194,8 @@ impl Year {
         self.count("drills that wrote");
     }
 
-    /// The last write is only in the log.
+    /// Replaces production by a restored cluster, after a last write that is only in the archived
+    /// log and in no backup.
     fn lose_all_disks(&mut self) {
         self.write();
         self.production.tick(self.clock);
@@ -257,6 +270,7 @@ impl Year {
             .unwrap()
     }
 
+    /// Returns an emptied directory for temporary files.
     fn scratch(&self) -> PathBuf {
         let scratch = self.folder.path().join("scratch");
         fs::remove_dir_all(&scratch).ok();
@@ -264,7 +278,7 @@ impl Year {
         scratch
     }
 
-    /// Returns the file, its timeline and its entry.
+    /// Restores a point in time. Returns the file, its timeline and the index of its last entry.
     fn restore(
         &self,
         moment: Moment,

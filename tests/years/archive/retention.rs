@@ -1,4 +1,5 @@
-//! What `keep` has promised, by the calendar. It shares no code with the retention.
+//! A reference implementation of the retention setting `keep`. It computes from the calendar which
+//! backups and points in time must still exist, and shares no code with the real retention.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use crate::backup::years::DAY;
 
-/// The manual promises this many of the newest backups that were taken on an order.
+/// The manual promises to keep this many of the newest backups taken on demand.
 const ORDERS_KEPT: usize = 16;
 
 /// 1970 began on a Thursday.
@@ -25,14 +26,14 @@ pub(super) struct State {
 #[derive(Default)]
 pub(super) struct RetentionModel {
     pub(super) all: Vec<State>,
-    /// Those at the times of the schedule.
+    /// The states at the times of scheduled backups.
     pub(super) scheduled: Vec<State>,
-    /// Those at the times of `backups now`.
+    /// The states at the times of `backups now`.
     pub(super) ordered: Vec<State>,
 }
 
 impl RetentionModel {
-    /// The states that one rule of `keep` names, the newest first.
+    /// Returns the states that one rule of `keep` retains, newest first.
     fn by_rule(&self, keep: &Value, rule: &str) -> Vec<State> {
         let period = |time: u64| match rule {
             "count" => time,
@@ -53,17 +54,18 @@ impl RetentionModel {
         kept.iter().map(|state| state.time).min().unwrap_or(0)
     }
 
-    /// The states that an archive must give.
+    /// Returns the states that must be restorable from the archive.
     pub(super) fn moments(&self, keep: &Value) -> &[State] {
         let start = self.window_start(keep);
         &self.all[self.all.partition_point(|state| state.time < start)..]
     }
 
-    /// The states that must have a file of their own.
+    /// Returns the states that must have a full backup.
     pub(super) fn backups(&self, keep: &Value) -> Vec<State> {
         let rules = ["count", "daily", "weekly", "monthly"];
         let mut backups = rules.map(|rule| self.by_rule(keep, rule)).concat();
-        // A backup that has served the schedule since is kept like a scheduled one.
+        // An on-demand backup that has also served as a scheduled backup is retained as a scheduled
+        // one.
         let is_extra = |state: &&State| self.scheduled.iter().all(|it| it.version != state.version);
         let ordered = self.ordered.iter().rev().take(ORDERS_KEPT).filter(is_extra);
         let start = self.window_start(keep);

@@ -1,9 +1,12 @@
-//! Plays years of retention by time on real nodes, with idle weeks, clocks that jump by years,
-//! replaced boxes, and lost or changed files of the running cluster. After each day:
+//! Simulates years of retention by time span (`"keep": "30d"`) on real nodes that archive their
+//! log. There are idle weeks, clocks that jump by years, replaced hosts, and lost or changed backup
+//! files of the running cluster. After each day these invariants must hold:
 //!
-//! * a moment of the span is exact, unless a file was damaged that day and the alarm was raised,
-//! * the latest state is exact,
-//! * a replaced box leaves no file for long, and a diverged one stays until it is pruned by name.
+//! * Any point in time within the span is restored exactly, unless a file was damaged that day and
+//!   the alarm was raised.
+//! * The latest state is restored exactly.
+//! * The files of a replaced host are eventually removed, while those of a diverged timeline stay
+//!   until it is pruned by name.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,13 +23,14 @@ use crate::restore::{ArchiveError, Moment};
 
 const SPAN_DAYS: u64 = 30;
 
-/// The span, the month up to the next backup if the first was damaged, and the days of counting.
+/// How long the files of a replaced host may stay: the span, plus a month until the next backup if
+/// the first one was damaged, plus a few days for counting.
 const REPLACED_DAYS_MAX: u64 = 2 * SPAN_DAYS + 5;
 
 const JUMP: u64 = 5 * 365 * DAY;
 
 struct PromisedState {
-    /// The day on which the next write ended it.
+    /// The day on which the next write replaced this state.
     until: u64,
     timeline: Option<String>,
     entry: u64,
@@ -35,18 +39,19 @@ struct PromisedState {
 
 pub(in crate::backup::years) struct SpanYear {
     pub(in crate::backup::years) year: Year,
-    /// The true day, whatever the clock says.
+    /// The true day, regardless of the wall clock.
     day: u64,
     promised: Vec<PromisedState>,
-    /// The files that the running cluster has not written, or that are damaged already.
+    /// The files that must not be damaged, because the running cluster did not write them or they
+    /// are damaged already.
     spared: BTreeSet<PathBuf>,
-    /// Each timeline with the day of its end.
+    /// The timeline of each replaced host, with the day on which it ended.
     replaced: Vec<(String, u64)>,
     is_clock_ahead: bool,
 }
 
 impl SpanYear {
-    /// An odd seed gives an append-only target.
+    /// An odd seed selects an append-only target.
     pub(in crate::backup::years) fn new(seed: u64) -> Self {
         let plan =
             json!({ "keep": "30d", "log": "1h", "prove": false, "append_only": seed & 1 == 1 });
@@ -100,7 +105,7 @@ impl SpanYear {
         self.year.count("boxes replaced");
     }
 
-    /// Moves only the wall clock.
+    /// Moves the wall clock ahead by five years, or back again. The monotonic clock is unaffected.
     fn jump(&mut self) {
         let (clock, jump) = (&mut self.year.clock, Duration::from_millis(JUMP));
         self.is_clock_ahead ^= true;
@@ -118,7 +123,8 @@ impl SpanYear {
         folders.iter().flat_map(fs::read_dir).flatten().map(|it| it.unwrap().path()).collect()
     }
 
-    /// Removes a backup or a log file, or changes one of its bytes.
+    /// Removes a backup or an archive log file, or changes one of its bytes. Returns whether there
+    /// was a file to damage.
     fn damage(&mut self) -> bool {
         let is_backup = self.year.random.chance(300);
         let mut files = Vec::from_iter(&self.files() - &self.spared);
@@ -141,7 +147,8 @@ impl SpanYear {
     }
 
     fn prune(&self, timeline: Option<&str>) -> Result<(), ArchiveError> {
-        // Elsewhere the leader must do without it.
+        // Unless the target is append-only, the leader must remove old files without the help of
+        // `prune`.
         if timeline.is_none() && self.year.plan["append_only"] == false {
             return Ok(());
         }
@@ -150,7 +157,8 @@ impl SpanYear {
         prune(&self.year.location(), fields, options).map(drop)
     }
 
-    /// Restores the oldest moment and some others, or all after a damage.
+    /// Restores the oldest promised point in time and some random others, or all of them if a file
+    /// was damaged.
     fn check_moments(&mut self, is_damaged: bool) {
         let day = self.day;
         self.promised.retain(|state| state.until >= day.saturating_sub(SPAN_DAYS - 1));
@@ -174,7 +182,8 @@ impl SpanYear {
             self.promised.push(state);
         }
         self.year.check_latest();
-        // The next alarm must not be taken for this one.
+        // Repair the archive with a new backup, so that this alarm is not mistaken for the next
+        // one.
         if is_damaged {
             self.year.production.backups_now(self.year.clock);
             self.year.production.alarms.set(None);
@@ -207,7 +216,7 @@ fn a_diverged_timeline_stays_until_it_is_pruned_by_name() {
     for seed in [0, 1] {
         let mut span = SpanYear::new(seed);
         let (old, version) = (span.year.production.timeline().unwrap(), span.year.version);
-        // The backup lacks the write in the log.
+        // The backup does not have the write that is in the archived log, so the timelines diverge.
         span.year.production = span.year.start_restored(true).0;
         span.write();
         let own = span.year.production.timeline();
